@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Final, TextIO
 
 from bench.endings import unwind_on_signals
+from scheduler.formats.installer_protocol import Approval, Order, WriteImage
 from scheduler.images.demo import packages
 from scheduler.images.demo.packages import LIBRARIES, Unpacked, run
-from scheduler.installer_protocol import Approval, Order, WriteImage
 from scheduler.metal.image.ramdisk import add_program, pack
 from tests.support.installer import BUILD, HOST, StandIn, from_kernel, qemu, stand_in, virtio_disk
 

@@ -31,7 +31,7 @@ from bench.endings import unwind_on_signals
 from bench.exports import CLUSTER, Content
 from bench.systems.base import SystemFailed, await_lines
 from bench.systems.ringstead import Ringstead
-from scheduler.zstd import zstd
+from scheduler.formats.zstd import zstd
 
 SHARE_MIN: Final = 0.7
 SAMPLE_CLUSTERS: Final = 512

@@ -111,7 +111,7 @@ RESPELLED = {
         "wanted_cards": "wanted_nics",
     },
     "scheduler.placement.placement": {"Verdict": "HostVerdict"},
-    "scheduler.requests.answers.networks": {"CardWork": "NicWork"},
+    "scheduler.answers.networks": {"CardWork": "NicWork"},
     "scheduler.service.network.nics": {"CardWork": "NicWork", "card_task": "nic_task"},
     "scheduler.xen.networking.nics": {
         "Cards": "Nics",

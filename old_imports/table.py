@@ -144,10 +144,11 @@ MOVED = {
     "ring.selection": "ring.builder.selection",
     "ring.swift_builder_file": "ring.builder.swift_builder_file",
     "ring.swift_ring_file": "ring.builder.swift_ring_file",
+    "ring.text": "ringstead_common.text",
     "ring.topology_file": "ring.builder.topology_file",
     "ring.what_if": "ring.builder.what_if",
     "ring.wide_domain": "ring.builder.wide_domain",
-    "ringstead.api.balancer.views": "scheduler.requests.answers.octavia",
+    "ringstead.api.balancer.views": "scheduler.answers.octavia",
     "ringstead.api.core.audit": "proxy.audit.log",
     "ringstead.commands.cloud.adoption": "ringstead.commands.cloud.compute.adoption",
     "ringstead.commands.cloud.backups": "ringstead.commands.cloud.volume.backups",
@@ -180,6 +181,7 @@ MOVED = {
     "scheduler.changes": "scheduler.drivers.changes",
     "scheduler.claims.memory": "scheduler.testing.claims_memory",
     "scheduler.database": "scheduler.sql.database",
+    "scheduler.disk_ids": "scheduler.records.disk_ids",
     "scheduler.hypervisor": "scheduler.drivers.hypervisor",
     "scheduler.hypervisor_memory": "scheduler.testing.hypervisor_memory",
     "scheduler.libvirt.driver": "scheduler.libvirt.controller.driver",
@@ -221,8 +223,15 @@ MOVED = {
     "scheduler.lifecycle.volume_operations": "scheduler.lifecycle.volumes.volume_operations",
     "scheduler.metadata": "scheduler.sql.metadata",
     "scheduler.networks.backend": "scheduler.drivers.networking",
-    "scheduler.networks.quotas": "scheduler.quotas",
+    "scheduler.networks.quotas": "scheduler.transactions.quotas",
     "scheduler.pool_memory": "scheduler.testing.pool_memory",
+    "scheduler.records.aggregates": "scheduler.records.infrastructure.aggregates",
+    "scheduler.records.backups": "scheduler.records.volume.backups",
+    "scheduler.records.console_tokens": "scheduler.records.compute.console_tokens",
+    "scheduler.records.first_boot": "scheduler.records.compute.first_boot",
+    "scheduler.records.networks": "scheduler.records.network.networks",
+    "scheduler.records.templates": "scheduler.records.compute.templates",
+    "scheduler.records.volume_types": "scheduler.records.volume.volume_types",
     "scheduler.service.adoption": "scheduler.service.compute.adoption",
     "scheduler.service.aggregates": "scheduler.service.infrastructure.aggregates",
     "scheduler.service.backups": "scheduler.service.volume.backups",
@@ -323,6 +332,7 @@ MOVED = {
     "scheduler.xen.undo": "scheduler.xen.verbs.undo",
     "scheduler.xen.verbs.images": "scheduler.images.head",
     "scheduler.xen.volumes": "scheduler.xen.verbs.volumes",
+    "scheduler.zstd": "scheduler.formats.zstd",
     "storage_node.audit": "storage_node.device.reads.audit",
     "storage_node.batch": "storage_node.device.writes.batch",
     "storage_node.blob": "storage_node.device.files.blob",
@@ -382,10 +392,8 @@ def _now_in(module: str, names: str) -> dict[str, str]:
 
 
 RENAMED = {
-    "ringstead.api.network.collection": _now_in(
-        "scheduler.requests.answers.neutron", "common_fields owned_by stamps_of OWNER"
-    ),
-    "ringstead.api.network.ports": _now_in("scheduler.requests.answers.neutron", "INTERFACE"),
+    "ringstead.api.network.collection": _now_in("scheduler.answers.neutron", "common_fields owned_by stamps_of OWNER"),
+    "ringstead.api.network.ports": _now_in("scheduler.answers.neutron", "INTERFACE"),
     "scheduler.service.infrastructure.hosts": {
         **_now_in("scheduler.service.infrastructure.evacuation", "CLOUD_PROJECT Drain DrainZone EvacuateHost"),
         **_now_in("scheduler.service.infrastructure.evacuation", "Levelling PlannedMove Rebalance levelling_of"),
@@ -614,26 +622,26 @@ RENAMED = {
         "set_server": "scheduler.lifecycle.servers.server_operations.set_server",
         "snapshot_of": "scheduler.lifecycle.servers.snapshot_operations.snapshot_of",
         "snapshot_server": "scheduler.lifecycle.servers.snapshot_operations.snapshot_server",
-        "volume_snapshot": "scheduler.references.volume_snapshot",
+        "volume_snapshot": "scheduler.transactions.references.volume_snapshot",
         "withdraw": "scheduler.lifecycle.servers.creation_operations.withdraw",
         "withdraw_adoption": "scheduler.lifecycle.adoption.takeover_operations.withdraw_adoption",
     },
     "scheduler.pools.links": {"HOST_WEIGHT_MAX": "old_imports.members.constants.HOST_WEIGHT_MAX"},
-    "scheduler.records.aggregates": {"AGGREGATES": "old_imports.members.tables.AGGREGATES"},
-    "scheduler.records.backups": {
+    "scheduler.records.infrastructure.aggregates": {"AGGREGATES": "old_imports.members.tables.AGGREGATES"},
+    "scheduler.records.volume.backups": {
         "BACKUPS": "scheduler.records.tables.BACKUPS",
         "SCHEDULES": "old_imports.members.tables.SCHEDULES",
     },
-    "scheduler.records.console_tokens": {"CONSOLE_TOKENS": "scheduler.records.tables.CONSOLE_TOKENS"},
-    "scheduler.records.first_boot": {
+    "scheduler.records.compute.console_tokens": {"CONSOLE_TOKENS": "scheduler.records.tables.CONSOLE_TOKENS"},
+    "scheduler.records.compute.first_boot": {
         "FIRST_BOOTS": "scheduler.records.tables.FIRST_BOOTS",
         "KEY_PAIRS": "old_imports.members.tables.KEY_PAIRS",
     },
-    "scheduler.records.networks": {
+    "scheduler.records.network.networks": {
         "NOUNS": "old_imports.members.tables.NOUNS",
         "TABLES": "old_imports.members.tables.TABLES",
     },
-    "scheduler.records.volume_types": {"VOLUME_TYPES": "old_imports.members.tables.VOLUME_TYPES"},
+    "scheduler.records.volume.volume_types": {"VOLUME_TYPES": "old_imports.members.tables.VOLUME_TYPES"},
     "scheduler.service.image.project_images": {"IMAGES_MAX": "old_imports.members.constants.IMAGES_MAX"},
     "scheduler.xen.pool.tags": {"PASSPORT": "scheduler.xen.pool.tags.MIGRATION_STATE"},
     "scheduler.xen.verbs.snapshots": {"SET_ASIDE": "scheduler.xen.pool.tags.SET_ASIDE"},

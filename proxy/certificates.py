@@ -32,7 +32,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from proxy.forwarding import UNIX, host_of
 from proxy.http.tls_socket import Tls
 from proxy.networks import is_within, parse_networks
-from ring.text import plain_utf8
+from ringstead_common.text import plain_utf8
 from ringstead_common.tls import https_server_context
 from storage_node.linux import memory_file
 from storage_node.wire.transport import TlsTransport

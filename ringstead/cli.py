@@ -412,8 +412,8 @@ def _keep_details() -> str:
 
 
 def _fail(message: str, code: int) -> NoReturn:
-    from ring.messages import short_message
     from ringstead.commands.output import safe_text
+    from ringstead_common.messages import short_message
 
     line = short_message(safe_text(" ".join(message.split())))  # it may quote a guest
     print(f"ringstead: {line}", file=sys.stderr)

@@ -105,7 +105,7 @@ STORE_MAY_IMPORT = frozenset({"proxy.concurrency", "proxy.store", "ring", "rings
 """What the object store stands on. Identity, access rights and both dialects stand on it."""
 SCHEDULER_MAY_IMPORT = {
     "drivers": frozenset({"errors", "records"}),
-    "images": frozenset({"drivers", "errors", "records", "xapi_records", "zstd"}),
+    "images": frozenset({"drivers", "errors", "formats", "records"}),
 }
 """What the packages that every driver shares may import of the rest of `scheduler`."""
 CONTROLLER = tuple(
@@ -214,7 +214,7 @@ def test_what_drivers_share_knows_no_driver(package: str) -> None:
 
 
 def test_what_projects_own_is_looked_up_in_one_module() -> None:
-    """Only `scheduler.references` finds such a record by a name."""
+    """Only `scheduler.transactions.references` finds such a record by a name."""
     ownerless = re.compile(
         r"(Aggregate|Flavor|Host|Machine|Pool|QosSpec|Rule|Sr|VolumeType)Record"
     )  # a rule's group is checked
@@ -222,7 +222,7 @@ def test_what_projects_own_is_looked_up_in_one_module() -> None:
         f"{path.relative_to(ROOT)}: {kind}"
         for path in (*python_files("scheduler"), *python_files("ringstead"))
         for kind in re.findall(r"store\.(?:named|matching)\(\s*[\w.]+,\s*(\w+)", path.read_text())
-        if path != ROOT / "scheduler/references.py" and not ownerless.fullmatch(kind)
+        if path != ROOT / "scheduler/transactions/references.py" and not ownerless.fullmatch(kind)
     ]
     assert not wrong
 
@@ -395,7 +395,7 @@ def test_nothing_sleeps_in_threads() -> None:
 
 XEN_WORDS = re.compile(r"(?i)\bxen(?:server|api|store)?\b|xcp-ng|\bxapi|xvd|\bdom0\b")
 NAMES_XEN = (
-    *("scheduler/xen", "scheduler/libvirt/", "scheduler/xapi_records.py", "scheduler/images/xva.py"),
+    *("scheduler/xen", "scheduler/libvirt/", "scheduler/formats/xapi_records.py", "scheduler/images/xva.py"),
     "scheduler/images/demo/",
     *("scheduler/drivers/table.py", "scheduler/drivers/traits.py", "scheduler/drivers/access.py"),
     *(

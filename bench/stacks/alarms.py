@@ -29,7 +29,7 @@ from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.alarms import EVENT, GROUP_THRESHOLD, NO_DATA, SERVER_THRESHOLD, AlarmRecord
+from scheduler.records.applications.alarms import EVENT, GROUP_THRESHOLD, NO_DATA, SERVER_THRESHOLD, AlarmRecord
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerRecord, ServerState

@@ -1,6 +1,10 @@
 """The tables that stood beside their records in release 0.2."""
 
-from scheduler.records import aggregates, backups, first_boot, networks, store, volume_types
+from scheduler.records import store
+from scheduler.records.compute import first_boot
+from scheduler.records.infrastructure import aggregates
+from scheduler.records.network import networks
+from scheduler.records.volume import backups, volume_types
 
 AGGREGATES = store.TABLES[aggregates.AggregateRecord]
 SCHEDULES = store.TABLES[backups.ScheduleRecord]

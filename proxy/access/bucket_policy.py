@@ -17,7 +17,7 @@ from proxy.access.conditions import MalformedPolicy, Patterns
 from proxy.access.policy import BUCKET_ARN, UNREADABLE, Policy, Statement
 from proxy.access.policy_language import BUCKET_ACTIONS, Kind, parse_policy
 from proxy.access.variables import as_wildcards
-from ring.messages import short
+from ringstead_common.messages import short
 
 POLICY_BYTES_MAX: Final = 20 * 1024
 

@@ -52,7 +52,7 @@ from proxy.forwarding import host_of
 from proxy.http.conditions import entity_tags
 from proxy.identity.users import User
 from proxy.store.bucket_settings.object_lock import moment
-from ring.messages import short
+from ringstead_common.messages import short
 
 
 class MalformedPolicy(ValueError):

@@ -25,8 +25,8 @@ from proxy.access.actions import OF_ACCOUNTS, WITHOUT_REQUESTS, Action
 from proxy.access.conditions import Condition, MalformedPolicy, Patterns, parse_condition, variable_keys
 from proxy.access.policy import BUCKET_ARN, Policy, Statement
 from proxy.identity.users import is_name
-from ring.messages import short
-from ring.text import BadJson, json_document
+from ringstead_common.messages import short
+from ringstead_common.text import BadJson, json_document
 
 
 class Kind(Enum):

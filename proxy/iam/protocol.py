@@ -19,7 +19,7 @@ from proxy.access.bucket_policy import POLICY_BYTES_MAX
 from proxy.access.conditions import MalformedPolicy
 from proxy.access.policy_language import Kind, check_readable_by_0_2, parse_policy
 from proxy.s3.xml import DECLARATION, escape
-from ring.messages import short_message
+from ringstead_common.messages import short_message
 
 VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
 PAGING: Final = "Marker MaxItems"

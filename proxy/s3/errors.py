@@ -22,7 +22,7 @@ from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Refusal, Response
 from proxy.s3.xml import DECLARATION, escape
 from proxy.store import model
-from ring.messages import short_message
+from ringstead_common.messages import short_message
 
 CODES: dict[str, tuple[int, str]] = {
     "AccessDenied": (403, "Access Denied"),

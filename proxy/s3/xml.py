@@ -26,8 +26,8 @@ from defusedxml import DefusedXmlException
 from defusedxml.ElementTree import fromstring
 
 from proxy.s3.settings import XML_BODY_BYTES_MAX, XML_THREAD_BYTES_MIN
-from ring.text import UTF16_MARKS
-from ring.xml_limits import check_xml
+from ringstead_common.text import UTF16_MARKS
+from ringstead_common.xml_limits import check_xml
 
 DECLARATION = '<?xml version="1.0" encoding="UTF-8"?>\n'
 NAMESPACE = 'xmlns="http://s3.amazonaws.com/doc/2006-03-01/"'

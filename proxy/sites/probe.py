@@ -10,7 +10,7 @@ from proxy.sites.errors import RemoteError, SiteError, TargetMissing
 from proxy.store.bucket_settings.settings import ENABLED, SUSPENDED, ContainerSettings
 from proxy.store.bucket_settings.site_rules import NO_ACCOUNT, Sync
 from proxy.store.replica_marks import bucket_id
-from ring.messages import short
+from ringstead_common.messages import short
 
 
 async def probe(client: RemoteClient, sync: Sync | None = None) -> TargetState:

@@ -22,7 +22,7 @@ from proxy.sites.errors import SiteError
 from proxy.store.encryption.sealing import Sealer
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName, project_of
 from proxy.store.records.stored import StoredRecords
-from ring.messages import short
+from ringstead_common.messages import short
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00sites", b"registry")
 SEALING_PURPOSE: Final = b"ringstead remotes 1"

@@ -60,7 +60,7 @@ from proxy.store.model import (
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.sites.ledger import Ledger
 from proxy.store.store import ObjectStore
-from ring.messages import short
+from ringstead_common.messages import short
 
 BYTES_PER_S_MIN: Final = 10_000
 CHECK_TIMEOUT_S: Final = 20.0

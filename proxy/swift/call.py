@@ -25,7 +25,7 @@ from proxy.swift.errors import SwiftError
 from proxy.swift.facts import acls_as_headers, conditions_as_headers
 from proxy.swift.paths import Target
 from proxy.swift.settings import SwiftSettings
-from ring.text import plain_utf8
+from ringstead_common.text import plain_utf8
 
 NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
 

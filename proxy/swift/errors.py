@@ -20,7 +20,7 @@ from proxy.http.message import BodyError, BodyTimeout, BodyTooLarge, ClientDisco
 from proxy.identity.identity import BadCredentials, IdentityBusy, IdentityError
 from proxy.identity.users import TooManyFailures
 from proxy.store import model
-from ring.messages import short_message
+from ringstead_common.messages import short_message
 from storage_node.http_phrases import phrase_of
 
 PAGES: dict[int, str] = {

@@ -42,8 +42,8 @@ from ring.builder.topology_file import TOPOLOGY_BYTES_MAX, Design, Settings, Top
 from ring.durable import replace_file, sync_directory
 from ring.ring import NO_DEVICE, Ring, RingFileError, epoch_of
 from ring.ring import dumps as dump_ring
-from ring.text import NotText, text_of
 from ring.topology import Topology
+from ringstead_common.text import NotText, text_of
 
 VERSIONS_MAX = 500
 """Older versions go: at two megabytes each this is a gigabyte, and years of changes."""

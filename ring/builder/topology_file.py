@@ -42,8 +42,8 @@ from typing import Any, NamedTuple, TypeAlias, get_args
 from ring.device_classes import device_class, is_bodies_only, weight_of, with_class
 from ring.layouts import BODY_WEIGHT_KEY, CLASS_KEY
 from ring.ring import PART_POWER_MAX, REPLICA_COUNT_MAX, SEED_MAX
-from ring.text import toml_document
 from ring.topology import Device, Kind, Topology, TopologyError
+from ringstead_common.text import toml_document
 
 Place: TypeAlias = tuple[str, int, str]
 """Node, port and name of a device."""

@@ -97,7 +97,7 @@ def read_recovery_key(file: str | None, wanted_id: str = "") -> RecoveryKey:
 
 
 def _key_text(file: str) -> str:
-    from ring.text import plain_utf8
+    from ringstead_common.text import plain_utf8
 
     try:
         with click.open_file(file, "rb") as opened:

@@ -241,7 +241,7 @@ def _target(text: str, cluster_folder: Path) -> str:
 def _changed(present: Schedule | None, target: str | None, every: str | None, keep: int | None) -> Schedule:
     """The schedule with the options that were given. Raises UsageError."""
     from ringstead.control_data.scheduled.ledger import INTERVAL_S_MAX, INTERVAL_S_MIN, KEEP_MAX, Schedule
-    from scheduler.durations import parse_duration_s
+    from ringstead_common.durations import parse_duration_s
 
     if target:
         schedule = replace(present, target=target) if present else Schedule(target)

@@ -134,7 +134,7 @@ class ImportedChoice(click.Choice[str]):
 
 def file_text(file: BinaryIO | None) -> str:
     """A short file that an option names; empty without one. Raises UsageError."""
-    from ring.text import NotText, text_of
+    from ringstead_common.text import NotText, text_of
 
     if file is None:
         return ""

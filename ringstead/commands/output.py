@@ -17,7 +17,7 @@ from old_imports import renamed_in
 from ringstead.settings.figures import duration_text as duration_text
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import decimal_size_text as decimal_size_text
-from scheduler.public_names import zone_label
+from scheduler.formats.public_names import zone_label
 
 __getattr__ = renamed_in(__name__)
 

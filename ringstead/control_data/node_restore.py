@@ -25,7 +25,6 @@ from pathlib import Path
 from typing import Final
 
 from ring.moves import moving_dir
-from ring.text import toml_document
 from ringstead.control_data.archive import Backup, SavedFile
 from ringstead.control_data.backup import normal
 from ringstead.control_data.replication import Marker, marker_path, write_marker
@@ -42,6 +41,7 @@ from ringstead.node.ownership import give_tree
 from ringstead.node.settings import load_settings, settings_of
 from ringstead.node.state import Node
 from ringstead.settings.cluster_key import write_private
+from ringstead_common.text import toml_document
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.identity import is_vacant
 

@@ -19,7 +19,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.errors import RingsteadError
 from scheduler.errors import SchedulerError
-from scheduler.records.project_bytes import PROJECT_BYTES
+from scheduler.records.quotas.project_bytes import PROJECT_BYTES
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.sql.database import open_engine, with_snapshots
 from scheduler.sql.postgresql import allow_long_work

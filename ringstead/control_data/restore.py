@@ -25,7 +25,6 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from proxy.store.encryption.keyring import unseal
-from ring.text import plain_utf8, text_of
 from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
 from ringstead.control_data.backup import normal
 from ringstead.control_data.bucket_records import BUCKET_KINDS, would_change
@@ -48,6 +47,7 @@ from ringstead.processes.control import ask, control_path
 from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.config import ControllerConfig, ServiceConfig
 from ringstead.settings.config_file import load, parse
+from ringstead_common.text import plain_utf8, text_of
 
 C = TypeVar("C", bound=ServiceConfig)
 

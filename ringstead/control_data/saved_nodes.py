@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ring.text import text_of, toml_document
 from ringstead.control_data.archive import Backup, SavedFile
 from ringstead.control_data.store_records import NODES
 from ringstead.errors import UsageError
@@ -24,6 +23,7 @@ from ringstead.node.location import default_state
 from ringstead.node.own_files import OwnFile, OwnFiles, OwnFolder, OwnHost
 from ringstead.node.record import Member, Record
 from ringstead.node.settings import NodeSettings, inheritable, settings_of
+from ringstead_common.text import text_of, toml_document
 
 
 @dataclass(frozen=True)

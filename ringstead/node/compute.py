@@ -203,8 +203,8 @@ async def host_report(config: ComputeConfig) -> HostReport:
 
 def holdings(report: Report) -> HostReport:
     """What would be lost with a host."""
-    from scheduler.disk_ids import cached_image
     from scheduler.drivers.replication import RING_SR
+    from scheduler.records.disk_ids import cached_image
 
     local = {sr.facts.uuid: sr for sr in report.srs if not sr.facts.shared}
     disk_count = sum(not cached_image(disk.disk_id) for sr in local.values() for disk in sr.disks)

@@ -28,7 +28,6 @@ from ring.durable import replace_file
 from ring.generations import finish, install
 from ring.moves import locked
 from ring.ring import Ring, loads, save
-from ring.text import text_of
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import disks, protocol
 from ringstead.node.certificates import Authority
@@ -51,6 +50,7 @@ from ringstead.settings.cluster_key import is_copy, load_cluster_key, make_clust
 from ringstead.settings.config import ApiConfig, ComputeConfig
 from ringstead.settings.config_file import load_any, read_document
 from ringstead.settings.store_config import FULL_SPEED_REPAIR
+from ringstead_common.text import text_of
 from scheduler.drivers.cpus import COMMON
 
 

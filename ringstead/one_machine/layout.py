@@ -35,7 +35,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ring.text import text_of, toml_document
 from ringstead.errors import ConfigError, RingsteadError, UsageError
 from ringstead.one_machine.hosts.folder import HostsFolder, compute_config, make_folder
 from ringstead.processes.sockets import free_port_range
@@ -54,6 +53,7 @@ from ringstead.settings.config import (
 from ringstead.settings.config_file import literal, load, render
 from ringstead.settings.hosts_file import write_hosts
 from ringstead.settings.store_config import FULL_SPEED_REPAIR
+from ringstead_common.text import text_of, toml_document
 
 FORMAT_VERSION: Final = 1
 NODE: Final = "127.0.0.1"

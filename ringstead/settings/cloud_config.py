@@ -11,7 +11,6 @@ from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import ClassVar
 
-from ring.messages import short
 from ringstead.errors import ConfigError
 from ringstead.settings.common_config import (
     API_WRITER,
@@ -21,6 +20,7 @@ from ringstead.settings.common_config import (
     check_public_url,
     setting,
 )
+from ringstead_common.messages import short
 
 NETWORK_SOCKET = Path("/run/ringstead-network.sock")
 NETWORK_STATE = Path("/var/lib/ringstead-network")

@@ -16,8 +16,8 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from ring.text import plain_utf8
 from ringstead.errors import ConfigError
+from ringstead_common.text import plain_utf8
 
 KEY_BYTES: Final = 32
 KEY_BYTES_MAX: Final = 1024

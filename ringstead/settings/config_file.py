@@ -19,9 +19,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ring.text import NotText, text_of, toml_document
 from ringstead.errors import ConfigError
 from ringstead.settings.config import ServiceConfig, config_class_of
+from ringstead_common.text import NotText, text_of, toml_document
 
 if typing.TYPE_CHECKING:
     from _typeshed import DataclassInstance

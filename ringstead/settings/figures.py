@@ -6,10 +6,10 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
-from ring.messages import short
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import size_text as size_text
+from ringstead_common.messages import short
 
 SHARE_RATE: Final = "_s_per_s"
 """How the name of a rate ends that is a share of the time."""

@@ -19,9 +19,9 @@ from typing import Final
 
 from proxy.store.encryption.keyring import master_id
 from proxy.store.model import KeysUnavailable
-from ring.text import plain_utf8
 from ringstead.settings.cluster_key import load_cluster_key, write_private
 from ringstead.settings.config import DaemonsConfig, ProxyConfig
+from ringstead_common.text import plain_utf8
 
 FILE_BYTES_MAX: Final = 1024**2
 _KEY: Final = re.compile(r"[0-9A-Fa-f]{64}")

@@ -14,10 +14,10 @@ from enum import Enum
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.records.alarms import ACTION_LISTS, AlarmRecord
+from scheduler.records.applications.alarms import ACTION_LISTS, AlarmRecord
 from scheduler.records.secrets import PoolSecrets
 
 _ORIGIN: Final = re.compile(r"([\w+]+://)(?:[^/?#]*@)?([^/?#]*)")

@@ -21,8 +21,8 @@ from typing import Any, Final, NamedTuple
 from scheduler.alarms.filters import compare
 from scheduler.alarms.meters import METERS, RATE, number_text, slot_s
 from scheduler.alarms.wording import RELATIONS
-from scheduler.records.alarms import ALARM, NO_DATA, OK, AlarmRule
-from scheduler.records.balancers import MemberRecord
+from scheduler.records.applications.alarms import ALARM, NO_DATA, OK, AlarmRule
+from scheduler.records.network.balancers import MemberRecord
 from scheduler.records.types import ServerRecord
 
 GRACE_S: Final = 120.0

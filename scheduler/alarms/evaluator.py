@@ -40,7 +40,7 @@ from scheduler.leases.lease import ALARMS
 from scheduler.leases.standing import MustBeHeld, NotNow, StandingLease
 from scheduler.lifecycle.controller import Controller
 from scheduler.records import store
-from scheduler.records.alarms import EVENT, NO_DATA, TRANSITION, AlarmRecord
+from scheduler.records.applications.alarms import EVENT, NO_DATA, TRANSITION, AlarmRecord
 from scheduler.records.types import ServerRecord
 from scheduler.sql.statements import stored_rows
 from scheduler.transactions.operations import TransactionContext

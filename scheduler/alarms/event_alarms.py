@@ -16,7 +16,7 @@ from typing import Final
 from scheduler.alarms.decisions import Decision
 from scheduler.alarms.event_types import Event, covers, matches
 from scheduler.alarms.time_constraints import is_within
-from scheduler.records.alarms import ALARM, NO_DATA, AlarmRecord
+from scheduler.records.applications.alarms import ALARM, NO_DATA, AlarmRecord
 
 FIRINGS_MAX: Final = 200
 """Shared by the alarms that match. Each of them fires at least once."""

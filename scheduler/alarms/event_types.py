@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
 from scheduler.alarms.filters import compare
-from scheduler.records.alarms import AlarmRule
+from scheduler.records.applications.alarms import AlarmRule
 
 _OF_SERVERS: Final = {
     "create": ("build", "restore-new"),

@@ -23,7 +23,7 @@ from scheduler.alarms.event_types import IMAGE_CHANGE, OPERATIONS, STATE_CHANGE,
 from scheduler.alarms.resources import GROUP_KEY
 from scheduler.lifecycle.backups.operations import queue_of
 from scheduler.records import store
-from scheduler.records.alarms import AlarmCursorRecord
+from scheduler.records.applications.alarms import AlarmCursorRecord
 from scheduler.records.tables import IMAGES, TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from scheduler.tasks.task_data.common import Uses

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 import orjson
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 
 T = TypeVar("T")

@@ -17,7 +17,14 @@ from scheduler.alarms.decisions import Decision
 from scheduler.alarms.history import add_entry
 from scheduler.errors import SchedulerError
 from scheduler.records import store
-from scheduler.records.alarms import ACTION_LISTS, EVENT, REPEAT, TRANSITION, AlarmMessageRecord, AlarmRecord
+from scheduler.records.applications.alarms import (
+    ACTION_LISTS,
+    EVENT,
+    REPEAT,
+    TRANSITION,
+    AlarmMessageRecord,
+    AlarmRecord,
+)
 from scheduler.records.secrets import PoolSecrets
 from scheduler.transactions.display_names import displayed
 from scheduler.transactions.operations import TransactionContext

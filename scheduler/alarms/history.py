@@ -13,7 +13,7 @@ from typing import Any, Final
 from sqlalchemy import Connection, bindparam, delete, select
 
 from scheduler.records import store
-from scheduler.records.alarms import REPEAT, AlarmHistoryRecord, AlarmMessageRecord, AlarmRecord
+from scheduler.records.applications.alarms import REPEAT, AlarmHistoryRecord, AlarmMessageRecord, AlarmRecord
 from scheduler.sql.statements import stored_rows
 from scheduler.transactions.operations import TransactionContext
 

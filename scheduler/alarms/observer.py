@@ -21,8 +21,8 @@ from scheduler.drivers.fabric import FabricStatus
 from scheduler.lifecycle.controller import Controller
 from scheduler.networks.operations.fabric import fabric_status
 from scheduler.records import store
-from scheduler.records.alarms import MEMBER_HEALTH, NO_DATA, AlarmRecord, AlarmRule
-from scheduler.records.balancers import BalancerRecord, MemberPoolRecord, MemberRecord
+from scheduler.records.applications.alarms import MEMBER_HEALTH, NO_DATA, AlarmRecord, AlarmRule
+from scheduler.records.network.balancers import BalancerRecord, MemberPoolRecord, MemberRecord
 from scheduler.records.types import ServerRecord, ServerState
 
 

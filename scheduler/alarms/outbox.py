@@ -27,7 +27,7 @@ from scheduler.alarms.history import set_result
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.controller import Controller
 from scheduler.records import store
-from scheduler.records.alarms import AlarmMessageRecord, AlarmRecord
+from scheduler.records.applications.alarms import AlarmMessageRecord, AlarmRecord
 from scheduler.records.secrets import PoolSecrets
 
 PAUSES_S: Final = (15, 60, 120, 300, 900, 1800)

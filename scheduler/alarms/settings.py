@@ -13,13 +13,13 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.alarms import event_types, resources
 from scheduler.alarms.filters import CHARACTERS_MAX, COMPARISONS, parse_filter
 from scheduler.alarms.meters import METERS, METHODS, RATE, WINDOW_S_MAX, slot_s
 from scheduler.alarms.time_constraints import DURATION_S_MAX, parse_cron, parse_zone
 from scheduler.errors import RequestError
-from scheduler.records.alarms import (
+from scheduler.records.applications.alarms import (
     ACTION_LISTS,
     EVENT,
     GROUP_THRESHOLD,

@@ -15,7 +15,7 @@ from itertools import product
 from typing import Any, Final, NamedTuple
 from zoneinfo import ZoneInfo
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 
 DURATION_S_MAX: Final = 31 * 86400

@@ -19,7 +19,7 @@ import trio
 from scheduler.images.allow_list import AllowList
 from scheduler.images.download import Connected, ListedOnly
 from scheduler.images.formats import BadImage
-from scheduler.records.alarms import AlarmMessageRecord
+from scheduler.records.applications.alarms import AlarmMessageRecord
 
 TIMEOUT_S: Final = 10.0
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from scheduler.alarms.filters import COMPARISONS
 from scheduler.alarms.meters import METERS, number_text
-from scheduler.records.alarms import CREATION, EVENT, MEMBER_HEALTH, REPEAT, RULE_CHANGE, AlarmRecord
+from scheduler.records.applications.alarms import CREATION, EVENT, MEMBER_HEALTH, REPEAT, RULE_CHANGE, AlarmRecord
 
 RELATIONS: Final = {
     "gt": "above",

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from scheduler.backups import policy
-from scheduler.records.backups import BackupRecord
+from scheduler.records.volume.backups import BackupRecord
 
 
 @dataclass(frozen=True, slots=True)

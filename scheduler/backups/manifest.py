@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias, get_type_hints
 import msgpack
 
 from scheduler.errors import SchedulerError
-from scheduler.records.backups import BackupDisk, BackupRecord, BackupState, SourceKind
+from scheduler.records.volume.backups import BackupDisk, BackupRecord, BackupState, SourceKind
 
 _MAGIC: Final = b"ringstead backup "
 _VERSION: Final = b"1"

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord
 
 DAY_S: Final = 86400
 RETRY_S: Final = 900

@@ -26,7 +26,7 @@ from scheduler.backups.repository import BLOCKS_AT_ONCE, batches, gather, unpack
 from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.hypervisor import Progress, Refused
 from scheduler.errors import SchedulerError
-from scheduler.records.backups import BackupRecord
+from scheduler.records.volume.backups import BackupRecord
 
 T = TypeVar("T")
 

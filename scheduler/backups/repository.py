@@ -29,7 +29,7 @@ import trio
 from scheduler.backups.manifest import BlockMap, Damaged, Manifest, decode, encode
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks, VhdImage
 from scheduler.drivers.hypervisor import Progress
-from scheduler.zstd import zstd
+from scheduler.formats.zstd import zstd
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -20,7 +20,7 @@ from uuid import UUID
 
 import trio
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.bmc.login import BmcAddress, BmcError, BmcLogin, BmcRefusal, system_uuid
 from scheduler.bmc.vendors import Vendor, vendor_by_number
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 from xml.sax.saxutils import quoteattr
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.bmc.login import BmcRefusal
 from scheduler.bmc.redfish_service import Accepted, Page, RequestRefused, Service, allowed, comes_true, part
 from scheduler.bmc.vendors import Vendor, vendor_by_name

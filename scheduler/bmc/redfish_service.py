@@ -27,7 +27,7 @@ from urllib3 import make_headers
 from urllib3.connection import HTTPSConnection
 from urllib3.exceptions import HTTPError, SSLError
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.bmc.login import PATH, BmcError, BmcLogin, BmcRefusal
 from storage_node.tls_trust import client_context
 

@@ -32,7 +32,7 @@ from scheduler.placement.claim import (
 )
 from scheduler.placement.request import Membership, Policy
 from scheduler.placement.reserve import NO_OVERHEADS, Domains, Overheads, without_room
-from scheduler.records.quota_table import CLAIMED
+from scheduler.records.quotas.quota_table import CLAIMED
 
 _MIB = 1 << 20
 _SIZE_WORDS = {"memory_mib": "MiB of memory", "disk_bytes": "bytes of disks"}

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol, cast
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import Hypervisor
 
 OPENSSL_COMMAND: Final = "openssl x509 -in /etc/xensource/xapi-ssl.pem -noout -fingerprint -sha256"

@@ -14,7 +14,7 @@ from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import Hardware, Hypervisor, Refused
 from scheduler.drivers.table import XENAPI
 from scheduler.records.hardware import VirtualHardware
-from scheduler.records.json_fields import converter
+from scheduler.records.mapping.json_fields import converter
 from scheduler.records.types import Firmware
 
 KIND: Final = "kind"

@@ -20,7 +20,7 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_address, ip_interface
 from typing import Any, Final, Literal, TypeAlias
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.differences import differing
 
 ANY: Final = -1

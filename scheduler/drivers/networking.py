@@ -9,7 +9,7 @@ from typing import Literal, Protocol
 import trio
 
 from scheduler.drivers.hypervisor import Hypervisor
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from enum import Enum
 from pathlib import PurePosixPath
 from typing import Final, Protocol, cast
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import RequestError
 

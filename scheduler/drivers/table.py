@@ -11,7 +11,7 @@ import importlib
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.records.types import PoolRecord
 

@@ -16,7 +16,7 @@ from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts
 from scheduler.drivers.networking import WantedNic
 from scheduler.exercise.scratch import Mismatch, Scratch, Skip, expect
 from scheduler.networks.flows import Member, compile_flows
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 
 ADDRESS: Final = "192.0.2.1"
 """Reserved for documentation (RFC 5737)."""

@@ -16,11 +16,11 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import GuestDevice
 from scheduler.records import store
-from scheduler.records.networks import PortRecord
+from scheduler.records.network.networks import PortRecord
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
 
 TAG_CHARACTERS_MAX: Final = 60

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 
 HOSTNAME_CHARACTERS_MAX: Final = 253

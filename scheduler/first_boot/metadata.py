@@ -12,7 +12,7 @@ from typing import Final
 
 from scheduler.first_boot.documents import openstack_files
 from scheduler.first_boot.guest import Guest
-from scheduler.public_names import ec2_id, zone_label
+from scheduler.formats.public_names import ec2_id, zone_label
 
 _OPENSTACK: Final = "openstack/latest/"
 USER_DATA: Final = f"{_OPENSTACK}user_data"

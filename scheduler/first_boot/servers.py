@@ -12,20 +12,20 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
-from scheduler.disk_ids import Companion, FlavorDisk
 from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.errors import RequestError
 from scheduler.first_boot.drive import DRIVE_BYTES, drive_pieces
 from scheduler.first_boot.guest import Guest, GuestInterface, check_hostname, hostname_for
 from scheduler.first_boot.keys import KEYS_MAX, TEXT_BYTES_MAX, public_keys
+from scheduler.formats.public_names import zone_label
 from scheduler.placement.resources import zone_name
-from scheduler.public_names import zone_label
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord, KeyPairRecord
+from scheduler.records.compute.first_boot import FirstBootRecord, KeyPairRecord
+from scheduler.records.disk_ids import Companion, FlavorDisk
+from scheduler.records.infrastructure.zones import ReportedZonesRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, ServerRecord
-from scheduler.records.zones import ReportedZonesRecord
+from scheduler.transactions import references
 
 PENDING_SUFFIX: Final = "-pending"
 CERTIFICATES_MAX: Final = 4

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import yaml
 
-from ring.text import NotText, plain_utf8, text_of
+from ringstead_common.text import NotText, plain_utf8, text_of
 from scheduler.errors import RequestError
 from scheduler.first_boot.first_line import CLOUD_CONFIG, with_header_first
 
@@ -49,7 +49,7 @@ _ACCEPTED: Final[dict[bytes, None]] = {}
 
 async def accept_user_data(data: bytes, project: str) -> bytes:
     """Do what `check_user_data` does, with the YAML parsed in a worker process. RequestError, ServiceError."""
-    from scheduler.parser_pool import run_parser  # commands import this module, and trio takes long to load
+    from scheduler.parsing.parser_pool import run_parser  # commands import this module, and trio takes long to load
 
     checked, cloud_config = _converted(data)
     if cloud_config and (digest := hashlib.sha256(cloud_config).digest()) not in _ACCEPTED:

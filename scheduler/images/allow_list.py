@@ -18,7 +18,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from ring.messages import short
+from ringstead_common.messages import short
 
 URL_CHARACTERS_MAX: Final = 4096
 _PORTS: Final = {"http": 80, "https": 443}

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.limits import VHD_BYTES_MAX
 from scheduler.errors import RequestError
 from scheduler.images.allow_list import AllowList

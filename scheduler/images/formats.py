@@ -14,7 +14,7 @@ import struct
 import uuid
 from typing import Final
 
-from ring.text import UTF16_MARKS
+from ringstead_common.text import UTF16_MARKS
 from scheduler.errors import RequestError
 
 HEAD_BYTES: Final = 128 << 10

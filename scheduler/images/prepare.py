@@ -17,7 +17,7 @@ from scheduler.images import formats, qemu, reader
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage
 from scheduler.images.vhd import read_vhd
 from scheduler.images.xva import unpack_xva
-from scheduler.records.templates import Template
+from scheduler.records.compute.templates import Template
 from scheduler.records.types import Firmware
 
 Progress = Callable[[str, float], None]

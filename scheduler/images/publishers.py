@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.images.download import Checksum, download, is_url, public_part
 from scheduler.images.formats import BadImage

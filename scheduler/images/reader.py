@@ -16,8 +16,8 @@ import zlib
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeAlias
 
+from scheduler.formats.zstd import zstd
 from scheduler.images.formats import MAGICS, BadFile, damaged
-from scheduler.zstd import zstd
 
 CHUNK_BYTES: Final = 1 << 20
 TRAILER_BYTES_MAX: Final = 1 << 20

@@ -28,13 +28,13 @@ from xml.etree.ElementTree import Element, ParseError
 import xxhash
 from defusedxml.ElementTree import fromstring
 
-from ring.messages import short
-from ring.xml_limits import check_xml
+from ringstead_common.messages import short
+from ringstead_common.xml_limits import check_xml
 from scheduler.drivers.limits import check_image_bytes
+from scheduler.formats.xapi_records import is_hvm, mapping, number, text
 from scheduler.images.formats import BadImage
-from scheduler.records.templates import Template
+from scheduler.records.compute.templates import Template
 from scheduler.records.types import Firmware
-from scheduler.xapi_records import is_hvm, mapping, number, text
 
 MEMBER_BYTES_MAX: Final = 16 << 20
 NODES_MAX: Final = 1_000_000

@@ -23,7 +23,7 @@ from sqlalchemy import Connection, bindparam, delete, insert, update
 
 from scheduler.leases.lease import Lease
 from scheduler.records import store
-from scheduler.records.attempts import AttemptRecord
+from scheduler.records.infrastructure.attempts import AttemptRecord
 from scheduler.sql import statements
 
 SUSPECT_AFTER: Final = 2

@@ -22,9 +22,9 @@ from typing import Any, Final
 from sqlalchemy import Connection, bindparam, or_, select, update
 
 from scheduler.records import store
-from scheduler.records.alarms import AlarmLeaseRecord
-from scheduler.records.databases import DatabaseLeaseRecord
-from scheduler.records.stacks import StackRecord
+from scheduler.records.applications.alarms import AlarmLeaseRecord
+from scheduler.records.applications.databases import DatabaseLeaseRecord
+from scheduler.records.applications.stacks import StackRecord
 from scheduler.records.types import TaskRecord
 from scheduler.sql import statements
 

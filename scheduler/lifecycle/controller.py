@@ -58,10 +58,10 @@ from scheduler.pools.chooser import RingChooser
 from scheduler.pools.links import PoolLink
 from scheduler.pools.storage_choice import ring_problem
 from scheduler.records import store
-from scheduler.records.guest_services import GuestServicesRecord
+from scheduler.records.caches.server_cache import ServerCache
+from scheduler.records.compute.guest_services import GuestServicesRecord
 from scheduler.records.origin import settle_origin
 from scheduler.records.secrets import PoolSecrets, login_stamp
-from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 from scheduler.tasks import tasks
 from scheduler.tasks.executor import Executor, ExecutorSettings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from scheduler.images.allow_list import AllowList
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 
 
 @dataclass(frozen=True, slots=True)

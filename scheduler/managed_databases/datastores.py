@@ -12,14 +12,14 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
+from scheduler.answers.databases import Datastore, Setting
 from scheduler.errors import RequestError
 from scheduler.managed_databases import postgresql
 from scheduler.managed_databases.guest_protocol import ENGINE_PROPERTY, VERSION_PROPERTY
 from scheduler.managed_databases.image.features import NO_FEATURES, POSTGIS, Features
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, Visibility
-from scheduler.requests.answers.databases import Datastore, Setting
 
 
 @dataclass(frozen=True)

@@ -17,7 +17,7 @@ from scheduler.drivers.capabilities import program_verbs
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases.guest_protocol import A, GuestCall, ReadLog
-from scheduler.parser_pool import run_linear_parser
+from scheduler.parsing.parser_pool import run_linear_parser
 from scheduler.pools.links import Pools
 from scheduler.records.types import ServerRecord, ServerState
 

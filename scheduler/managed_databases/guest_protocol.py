@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Generic, TypeVar
 
-from scheduler.requests.answers.database_contents import DatabaseUser, LogicalDatabase
+from scheduler.answers.database_contents import DatabaseUser, LogicalDatabase
 
 A = TypeVar("A")
 

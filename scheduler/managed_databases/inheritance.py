@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from scheduler.records.databases import RepositoryDescription
+from scheduler.records.applications.databases import RepositoryDescription
 
 
 def inherited(old: RepositoryDescription, size_bytes: int) -> dict[str, int]:

@@ -14,15 +14,21 @@ from scheduler.managed_databases.guest_protocol import Add
 from scheduler.managed_databases.image.features import NO_FEATURES, Features
 from scheduler.networks.guest_services import read_settings
 from scheduler.records import store
-from scheduler.records.databases import (
+from scheduler.records.applications.databases import (
     DatabaseConfigurationRecord,
     DatabaseRecord,
     DatabaseState,
     RepositoryDescription,
     RepositoryRecord,
 )
-from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import AddressRecord, FloatingIpRecord, NetworkRecord, PortRecord, SecurityGroupRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.network.networks import (
+    AddressRecord,
+    FloatingIpRecord,
+    NetworkRecord,
+    PortRecord,
+    SecurityGroupRecord,
+)
 from scheduler.records.types import ImageRecord, ServerRecord, VolumeRecord
 from scheduler.transactions.operations import TransactionContext
 

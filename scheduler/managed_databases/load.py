@@ -5,7 +5,7 @@ from __future__ import annotations
 from scheduler.drivers.metrics import DatabaseLoad
 from scheduler.lifecycle.metrics.databases import DatabaseReports
 from scheduler.managed_databases.guest_protocol import Phase, Status
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
 
 
 def measure(reports: DatabaseReports, record: DatabaseRecord, status: Status, archive_lag_s: float | None) -> None:

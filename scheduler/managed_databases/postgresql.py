@@ -19,9 +19,9 @@ from collections.abc import Callable
 from functools import cache
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
+from scheduler.answers.databases import Setting
 from scheduler.errors import RequestError
-from scheduler.requests.answers.databases import Setting
 
 INT_MAX: Final = 2**31 - 1
 NAME_BYTES_MAX: Final = 63

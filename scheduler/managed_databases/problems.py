@@ -9,10 +9,10 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
+from scheduler.answers.databases import DatabaseProblem
 from scheduler.leases.attempts import HELD
 from scheduler.managed_databases.guest_protocol import Phase
-from scheduler.records.databases import DatabaseRecord, DatabaseState, RepositoryRecord
-from scheduler.requests.answers.databases import DatabaseProblem
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState, RepositoryRecord
 
 DOWN_AFTER_S: Final = 120.0
 """Longer than a restart or a failover."""

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from scheduler.records.databases import RepositoryRecord
+from scheduler.records.applications.databases import RepositoryRecord
 
 CheckLease = Callable[[], Awaitable[None]]
 """Raises once another controller has taken over."""

@@ -20,8 +20,8 @@ from sqlalchemy import Connection
 
 from scheduler.managed_databases.guest_protocol import Add
 from scheduler.records import store
-from scheduler.records.databases import DatabaseSecretsRecord
-from scheduler.records.json_fields import converter
+from scheduler.records.applications.databases import DatabaseSecretsRecord
+from scheduler.records.mapping.json_fields import converter
 from scheduler.records.secrets import PoolSecrets
 
 VALID_FROM, VALID_UNTIL = datetime(2020, 1, 1, tzinfo=UTC), datetime(2099, 12, 31, tzinfo=UTC)

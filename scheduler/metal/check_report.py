@@ -10,7 +10,7 @@ from dataclasses import replace
 from enum import Enum
 from typing import Final
 
-from scheduler.records.machines import Check, CheckResult, CheckStep
+from scheduler.records.infrastructure.machines import Check, CheckResult, CheckStep
 
 KIND: Final = "machine-check"
 NETWORK, MEDIA = "network", "media"

@@ -15,11 +15,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, Inventory
+from scheduler.formats.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, Inventory
 from scheduler.metal.words import contents_text, is_empty
-from scheduler.records.machines import MachineRecord
+from scheduler.records.infrastructure.machines import MachineRecord
 from scheduler.tasks.machine_site import SiteNode
 from scheduler.transactions.operations import WrongStateForThis
 

@@ -15,11 +15,11 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from scheduler import installer_protocol as protocol
-from scheduler.installer_protocol import Call, Caller, Inventory, Order
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Call, Caller, Inventory, Order
 from scheduler.metal.recognition import bounded, owner_of, printable
 from scheduler.records import store
-from scheduler.records.machines import InstallerRecord, InstallerStatus, MachinePortRecord, MachineRecord
+from scheduler.records.infrastructure.machines import InstallerRecord, InstallerStatus, MachinePortRecord, MachineRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.transactions.operations import WrongStateForThis
 

@@ -11,17 +11,17 @@ from dataclasses import dataclass, replace
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from typing import TYPE_CHECKING, Final
 
-from ring.messages import short
 from ring.topology import ZONE_MAX
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.keys import public_keys
-from scheduler.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, InstallNode, Inventory, Nic
+from scheduler.formats.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, InstallNode, Inventory, Nic
 from scheduler.metal.disks import Consent, gigabytes, has_device_of
 from scheduler.metal.machines import node_of
 from scheduler.metal.recognition import check_mac
 from scheduler.pools.placement_requests import parse_zone
-from scheduler.records.machines import MachineRecord, NodeSetup
+from scheduler.records.infrastructure.machines import MachineRecord, NodeSetup
 from scheduler.tasks.machine_site import BootService, SiteNode
 from scheduler.transactions.operations import WrongStateForThis
 

@@ -9,11 +9,11 @@ from typing import Any
 from sqlalchemy import Connection
 
 from scheduler.bmc.login import BmcAddress, BmcLogin
-from scheduler.installer_protocol import Inventory
+from scheduler.formats.installer_protocol import Inventory
 from scheduler.metal.recognition import is_mac
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
-from scheduler.records.machines import Check, MachinePortRecord, MachineRecord
+from scheduler.records.infrastructure.bmcs import BmcRecord
+from scheduler.records.infrastructure.machines import Check, MachinePortRecord, MachineRecord
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.tasks.machine_site import SiteNode
 

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from scheduler.metal.machines import node_of
-from scheduler.records.machines import MachineRecord
+from scheduler.records.infrastructure.machines import MachineRecord
 from scheduler.tasks.machine_site import Site
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import WrongStateForThis

@@ -15,10 +15,10 @@ from contextlib import suppress
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final, TypeVar
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import Inventory
-from scheduler.records.machines import MachineRecord
+from scheduler.formats.installer_protocol import Inventory
+from scheduler.records.infrastructure.machines import MachineRecord
 
 T = TypeVar("T")
 

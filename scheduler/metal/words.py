@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from scheduler.installer_protocol import Disk, Inventory
-    from scheduler.records.machines import NodeSetup
+    from scheduler.formats.installer_protocol import Disk, Inventory
+    from scheduler.records.infrastructure.machines import NodeSetup
 
 
 def product_text(inventory: Inventory) -> str:
@@ -27,7 +27,7 @@ def is_empty(disk: Disk) -> bool:
 
 
 def contents_text(disk: Disk) -> str:
-    from scheduler.installer_protocol import UNKNOWN_DEVICE
+    from scheduler.formats.installer_protocol import UNKNOWN_DEVICE
 
     if disk.device == UNKNOWN_DEVICE:
         return "unreadable, may hold a Ringstead device"

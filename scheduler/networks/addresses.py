@@ -12,10 +12,10 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_interface, ip_network
 from typing import Final, TypeAlias
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.network_plan import link_local as link_local
 from scheduler.errors import RequestError
-from scheduler.records.networks import SubnetRecord
+from scheduler.records.network.networks import SubnetRecord
 
 Address: TypeAlias = IPv4Address | IPv6Address
 Block: TypeAlias = IPv4Network | IPv6Network

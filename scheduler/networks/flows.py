@@ -38,7 +38,7 @@ from scheduler.drivers.network_plan import ANY
 from scheduler.drivers.networking import Flow
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.rules import port_range, traffic_text
-from scheduler.records.networks import Direction, RuleRecord
+from scheduler.records.network.networks import Direction, RuleRecord
 
 ANYWHERE: Final = "0.0.0.0/0"
 FLOWS_MAX: Final = 500

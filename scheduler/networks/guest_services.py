@@ -10,8 +10,8 @@ from typing import Final
 from sqlalchemy import Connection, select
 
 from scheduler.records import store
-from scheduler.records.guest_services import GuestServicesRecord
-from scheduler.records.networks import AddressRecord, SubnetRecord
+from scheduler.records.compute.guest_services import GuestServicesRecord
+from scheduler.records.network.networks import AddressRecord, SubnetRecord
 from scheduler.sql import statements
 
 _USED: Final = store.TABLES[AddressRecord].c

@@ -6,12 +6,12 @@ from typing import Final
 
 from sqlalchemy import Connection, func, select
 
-from scheduler import quotas
 from scheduler.errors import QuotaExceeded, SchedulerError
 from scheduler.records import store
-from scheduler.records.balancers import PART_KINDS, BalancerRecord, ListenerRecord
-from scheduler.records.networks import RouterRecord
-from scheduler.records.quota_table import COUNTED
+from scheduler.records.network.balancers import PART_KINDS, BalancerRecord, ListenerRecord
+from scheduler.records.network.networks import RouterRecord
+from scheduler.records.quotas.quota_table import COUNTED
+from scheduler.transactions import quotas
 
 PARTS_MAX: Final = 20_000
 """The listeners, allowed CIDRs, pools, members and monitors of a project, for each 100 load balancers that it may have."""

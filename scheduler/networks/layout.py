@@ -25,7 +25,7 @@ from scheduler.networks.ports import lock, ports_of
 from scheduler.networks.protection import protection_of
 from scheduler.networks.xcp_limits import lockable_pairs
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,

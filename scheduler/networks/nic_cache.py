@@ -21,7 +21,7 @@ import trio
 from scheduler.drivers.networking import WantedNic
 from scheduler.networks.flows import Member
 from scheduler.networks.layout import Layout, Port, grouped, peer_of
-from scheduler.records.networks import Protection, RuleRecord
+from scheduler.records.network.networks import Protection, RuleRecord
 
 Members = tuple[Member, ...]
 

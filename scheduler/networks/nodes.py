@@ -21,12 +21,12 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.network_plan import NodeFilter, PortRange
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.networks import AddressRecord, FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
-from scheduler.records.pool_notes import read_note, write_note
+from scheduler.records.infrastructure.pool_notes import read_note, write_note
+from scheduler.records.network.networks import AddressRecord, FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
 
 _NO_POOL: Final = ""
 _NODES: Final = "node-addresses"

@@ -20,8 +20,7 @@ from typing import Final
 
 from sqlalchemy import Connection, bindparam, select, text
 
-from ring.messages import short
-from scheduler import quotas, references
+from ringstead_common.messages import short
 from scheduler.drivers.network_plan import SERVICE_MAC, autoconfigured
 from scheduler.errors import RequestError
 from scheduler.networks import nodes, xcp_limits
@@ -39,7 +38,7 @@ from scheduler.networks.errors import AddressTaken, MacTaken, PortInUse, SubnetE
 from scheduler.networks.guest_services import read_settings
 from scheduler.networks.rules import NewRule, default_rules, new_rule
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     AddressRecord,
     Direction,
     FloatingIpRecord,
@@ -53,8 +52,9 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord
-from scheduler.references import find_network, joinable_network
 from scheduler.sql import statements
+from scheduler.transactions import quotas, references
+from scheduler.transactions.references import find_network, joinable_network
 
 NICS_MAX: Final = 7
 """What a pool gives one VM."""

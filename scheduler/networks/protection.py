@@ -13,8 +13,8 @@ from typing import TypeAlias
 
 from scheduler.drivers.network_plan import AddressPair, Bandwidth, Port, Rule
 from scheduler.networks.rules import EVERYWHERE, protocol_number
-from scheduler.records.networks import Direction, NetworkRecord, PortRecord, Protection, RuleRecord
-from scheduler.records.qos import BandwidthLimitRecord
+from scheduler.records.network.networks import Direction, NetworkRecord, PortRecord, Protection, RuleRecord
+from scheduler.records.network.qos import BandwidthLimitRecord
 
 Limits: TypeAlias = Mapping[tuple[str, Direction], Bandwidth]
 """By policy id and direction."""

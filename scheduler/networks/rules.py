@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from ipaddress import ip_interface
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.network_plan import ANY
 from scheduler.errors import RequestError
 from scheduler.networks.addresses import Block, parse_cidr
-from scheduler.records.networks import Direction, RuleRecord
+from scheduler.records.network.networks import Direction, RuleRecord
 
 PROTOCOL_NUMBERS: Final = {
     "hopopt": 0, "icmp": 1, "igmp": 2, "ipip": 4, "tcp": 6, "egp": 8, "udp": 17, "dccp": 33, "ipv6-encap": 41,

@@ -26,7 +26,14 @@ from scheduler.networks.errors import Unenforceable
 from scheduler.networks.flows import check_enforceable
 from scheduler.networks.protection import policy_of
 from scheduler.records import store
-from scheduler.records.networks import AddressRecord, NetworkRecord, PortRecord, Protection, RouterRecord, RuleRecord
+from scheduler.records.network.networks import (
+    AddressRecord,
+    NetworkRecord,
+    PortRecord,
+    Protection,
+    RouterRecord,
+    RuleRecord,
+)
 from scheduler.records.tables import POOLS
 from scheduler.records.types import ServerRecord
 from scheduler.sql import statements

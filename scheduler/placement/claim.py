@@ -31,7 +31,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.replication import COPIES
 from scheduler.errors import RequestError
 from scheduler.placement.request import Membership

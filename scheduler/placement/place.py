@@ -22,6 +22,7 @@ import xxhash
 
 from scheduler.drivers.replication import RING_SR
 from scheduler.errors import InventoryError, NoValidHost, NoValidSr
+from scheduler.formats.public_names import zone_label
 from scheduler.placement import reasons
 from scheduler.placement.copies import assign_copies, goes_on_ring, needs_ring, wants_ring
 from scheduler.placement.disks import assign_disks, suits
@@ -32,7 +33,6 @@ from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import zone_name
 from scheduler.placement.settings import PlacementSettings
 from scheduler.placement.weighers import contributions, scores
-from scheduler.public_names import zone_label
 
 DEFAULTS = PlacementSettings()
 

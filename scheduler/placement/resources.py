@@ -21,8 +21,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from ring.messages import short
 from ring.topology import Device, tier_name
+from ringstead_common.messages import short
 from scheduler.drivers.replication import COPIES
 from scheduler.errors import InventoryError
 

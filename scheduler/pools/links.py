@@ -26,7 +26,6 @@ from typing import Final
 import trio
 
 from ring.topology import Device
-from scheduler.disk_ids import cached_image, is_companion
 from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.differences import Selection, Tally
@@ -54,6 +53,7 @@ from scheduler.pools.safety.pool import PoolDisks
 from scheduler.pools.safety.replica_sets import replica_sets
 from scheduler.pools.safety.ring import JudgedRing
 from scheduler.pools.zones import ZonesById, zone_of_host, zones_of_pool
+from scheduler.records.disk_ids import cached_image, is_companion
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 
 MIB: Final = 1 << 20

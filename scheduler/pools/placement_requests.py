@@ -11,14 +11,14 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import Final
 
-from ring.messages import short
-from scheduler.disk_ids import data_disk_id
+from ringstead_common.messages import short
 from scheduler.drivers.overhead import qemu_growth_mib
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.errors import RequestError
 from scheduler.placement.claim import Claim
 from scheduler.placement.request import LOCAL, Disk, Flavor, Membership, Nearness, Policy, ServerRequest, VolumeRequest
 from scheduler.placement.resources import Zone
+from scheduler.records.disk_ids import data_disk_id
 from scheduler.records.types import GroupRecord, ServerRecord, VolumeRecord
 
 SERVER_OVERHEAD_MIB: Final = 8

@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from scheduler.drivers.hypervisor import TryAgain
-from scheduler.records.pool_notes import read_note, read_notes, write_note
+from scheduler.records.infrastructure.pool_notes import read_note, read_notes, write_note
 from scheduler.sql.database import Database
 
 T = TypeVar("T")

@@ -23,10 +23,10 @@ from scheduler.placement.resources import Sr
 from scheduler.pools.links import Pools
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
-from scheduler.records.backups import BackupDisk
-from scheduler.records.pool_notes import read_notes, write_note
+from scheduler.records.infrastructure.pool_notes import read_notes, write_note
 from scheduler.records.types import SnapshotRecord, VolumeRecord
-from scheduler.records.volume_types import VolumeTypeRecord
+from scheduler.records.volume.backups import BackupDisk
+from scheduler.records.volume.volume_types import VolumeTypeRecord
 
 AUTOMATIC: Final = "automatic"
 DEFAULTS: Final = (RING, OFF_RING, AUTOMATIC)

@@ -22,8 +22,8 @@ from scheduler.drivers.table import is_own_nodes
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.pools.placement_requests import parse_zone
 from scheduler.records import store
+from scheduler.records.infrastructure.zones import ReportedZonesRecord
 from scheduler.records.types import PoolRecord, VolumeRecord
-from scheduler.records.zones import ReportedZonesRecord
 
 ZonesById: TypeAlias = Mapping[str, tuple[Zone, ...]]
 """By the id of a host or an SR, in ascending order."""

@@ -8,7 +8,7 @@ Invariant: this module imports no record and no library, because every command l
 
 from typing import Final
 
-from scheduler.records.declaration import Command, Kind, Listing, Owner, Quota, Stored
+from scheduler.records.mapping.declaration import Command, Kind, Listing, Owner, Quota, Stored
 
 NAME_IN_PROJECT: Final = ("project name",)
 """A value for `Stored.unique`: no project has the same name twice."""
@@ -20,7 +20,7 @@ SERVERS, NETWORKS, BACKUPS, HOSTS = "Servers and volumes", "Networks", "Backups"
 KINDS: Final = (
     Kind(
         "host aggregate",
-        Stored("scheduler.records.aggregates.AggregateRecord", "aggregates", unique=("name", "number")),
+        Stored("scheduler.records.infrastructure.aggregates.AggregateRecord", "aggregates", unique=("name", "number")),
         name="aggregate",
     ),
     Kind(
@@ -68,7 +68,7 @@ KINDS: Final = (
     ),
     Kind(
         "template",
-        Stored("scheduler.records.pool_templates.PoolTemplateRecord", "pool_templates"),
+        Stored("scheduler.records.compute.pool_templates.PoolTemplateRecord", "pool_templates"),
         name="template",
         owner=Owner.CLOUD,
         listing=Listing("ListTemplates"),
@@ -110,7 +110,7 @@ KINDS: Final = (
     ),
     Kind(
         "volume type",
-        Stored("scheduler.records.volume_types.VolumeTypeRecord", "volume_types", unique=("name",)),
+        Stored("scheduler.records.volume.volume_types.VolumeTypeRecord", "volume_types", unique=("name",)),
         name="volume-type",
         owner=Owner.CLOUD,
         listing=Listing("ListVolumeTypes", "types", by_project=False),
@@ -118,12 +118,23 @@ KINDS: Final = (
     ),
     Kind(
         "QoS spec",
-        Stored("scheduler.records.volume_limits.QosSpecRecord", "qos_specs", unique=("name",), wide="iops bytes_per_s"),
+        Stored(
+            "scheduler.records.volume.volume_limits.QosSpecRecord",
+            "qos_specs",
+            unique=("name",),
+            wide="iops bytes_per_s",
+        ),
         name="qos-spec",
     ),
     Kind(
         "backup",
-        Stored("scheduler.records.backups.BackupRecord", "backups", NAME_IN_PROJECT, indexed="source_id", wide="note"),
+        Stored(
+            "scheduler.records.volume.backups.BackupRecord",
+            "backups",
+            NAME_IN_PROJECT,
+            indexed="source_id",
+            wide="note",
+        ),
         name="backup",
         owner=Owner.PROJECT,
         listing=Listing("ListBackups", "backups"),
@@ -136,7 +147,7 @@ KINDS: Final = (
     ),
     Kind(
         "backup schedule",
-        Stored("scheduler.records.backups.ScheduleRecord", "backup_schedules", NAME_IN_PROJECT),
+        Stored("scheduler.records.volume.backups.ScheduleRecord", "backup_schedules", NAME_IN_PROJECT),
         name="backup-schedule",
         owner=Owner.PROJECT,
         listing=Listing("ListSchedules", "schedules"),
@@ -145,7 +156,10 @@ KINDS: Final = (
     Kind(
         "key pair",
         Stored(
-            "scheduler.records.first_boot.KeyPairRecord", "key_pairs", NAME_IN_PROJECT, wide="public_key certificate"
+            "scheduler.records.compute.first_boot.KeyPairRecord",
+            "key_pairs",
+            NAME_IN_PROJECT,
+            wide="public_key certificate",
         ),
         name="keypair",
         owner=Owner.PROJECT,
@@ -156,7 +170,7 @@ KINDS: Final = (
     ),
     Kind(
         "load balancer",
-        Stored("scheduler.records.balancers.BalancerRecord", "balancers", NAME_IN_PROJECT),
+        Stored("scheduler.records.network.balancers.BalancerRecord", "balancers", NAME_IN_PROJECT),
         name="load-balancer",
         owner=Owner.PROJECT,
         quota=Quota("load_balancers", 100, only_on_libvirt=True),
@@ -170,7 +184,7 @@ KINDS: Final = (
     ),
     Kind(
         "certificate",
-        Stored("scheduler.records.balancers.CertificateRecord", "certificates", NAME_IN_PROJECT),
+        Stored("scheduler.records.network.balancers.CertificateRecord", "certificates", NAME_IN_PROJECT),
         name="certificate",
         owner=Owner.PROJECT,
         quota=Quota("certificates", 1000),
@@ -184,7 +198,7 @@ KINDS: Final = (
     ),
     Kind(
         "network",
-        Stored("scheduler.records.networks.NetworkRecord", "networks", NAME_IN_PROJECT),
+        Stored("scheduler.records.network.networks.NetworkRecord", "networks", NAME_IN_PROJECT),
         name="network",
         owner=Owner.PROJECT,
         quota=Quota("networks", 1000, only_on_libvirt=True),
@@ -193,7 +207,7 @@ KINDS: Final = (
     ),
     Kind(
         "subnet",
-        Stored("scheduler.records.networks.SubnetRecord", "subnets", NAME_IN_PROJECT, indexed="network_id"),
+        Stored("scheduler.records.network.networks.SubnetRecord", "subnets", NAME_IN_PROJECT, indexed="network_id"),
         name="subnet",
         owner=Owner.PROJECT,
         quota=Quota("subnets", 2000, only_on_libvirt=True),
@@ -204,14 +218,16 @@ KINDS: Final = (
     ),
     Kind(
         "subnet pool",
-        Stored("scheduler.records.networks.SubnetPoolRecord", "subnet_pools"),
+        Stored("scheduler.records.network.networks.SubnetPoolRecord", "subnet_pools"),
         name="subnet-pool",
         owner=Owner.PROJECT,
         quota=Quota("subnet_pools", 1000),
     ),
     Kind(
         "port",
-        Stored("scheduler.records.networks.PortRecord", "ports", unique=("mac",), indexed="server_id network_id"),
+        Stored(
+            "scheduler.records.network.networks.PortRecord", "ports", unique=("mac",), indexed="server_id network_id"
+        ),
         name="port",
         owner=Owner.PROJECT,
         # So many ports, in 100 groups each, take a third of the hosts' plan.
@@ -226,7 +242,7 @@ KINDS: Final = (
     ),
     Kind(
         "security group",
-        Stored("scheduler.records.networks.SecurityGroupRecord", "security_groups", NAME_IN_PROJECT),
+        Stored("scheduler.records.network.networks.SecurityGroupRecord", "security_groups", NAME_IN_PROJECT),
         name="security-group",
         owner=Owner.PROJECT,
         quota=Quota("security_groups", 2000, only_on_libvirt=True),
@@ -241,7 +257,7 @@ KINDS: Final = (
     Kind(
         "rule",
         Stored(
-            "scheduler.records.networks.RuleRecord",
+            "scheduler.records.network.networks.RuleRecord",
             "security_group_rules",
             indexed="group_id",
             part_of=("group_id security_groups",),
@@ -256,7 +272,7 @@ KINDS: Final = (
     ),
     Kind(
         "router",
-        Stored("scheduler.records.networks.RouterRecord", "routers", NAME_IN_PROJECT),
+        Stored("scheduler.records.network.networks.RouterRecord", "routers", NAME_IN_PROJECT),
         name="router",
         owner=Owner.PROJECT,
         quota=Quota("routers", 100, only_on_libvirt=True, default_counts="on_hosts"),
@@ -270,7 +286,11 @@ KINDS: Final = (
     ),
     Kind(
         "floating address",
-        Stored("scheduler.records.networks.FloatingIpRecord", "floating_ips", indexed="port_id network_id router_id"),
+        Stored(
+            "scheduler.records.network.networks.FloatingIpRecord",
+            "floating_ips",
+            indexed="port_id network_id router_id",
+        ),
         name="floating-ip",
         owner=Owner.PROJECT,
         quota=Quota("floating_ips", label="floating IPs"),
@@ -284,11 +304,13 @@ KINDS: Final = (
     ),
     Kind(
         "port forwarding",
-        Stored("scheduler.records.networks.PortForwardingRecord", "port_forwardings", indexed="floating_id port_id"),
+        Stored(
+            "scheduler.records.network.networks.PortForwardingRecord", "port_forwardings", indexed="floating_id port_id"
+        ),
     ),
     Kind(
         "QoS policy",
-        Stored("scheduler.records.qos.QosPolicyRecord", "qos_policies"),
+        Stored("scheduler.records.network.qos.QosPolicyRecord", "qos_policies"),
         name="qos-policy",
         owner=Owner.PROJECT,
         listing=Listing("ListQosPolicies"),
@@ -298,7 +320,9 @@ KINDS: Final = (
     ),
     Kind(
         "alarm",
-        Stored("scheduler.records.alarms.AlarmRecord", "alarms", NAME_IN_PROJECT, wide="description reason"),
+        Stored(
+            "scheduler.records.applications.alarms.AlarmRecord", "alarms", NAME_IN_PROJECT, wide="description reason"
+        ),
         name="alarm",
         owner=Owner.PROJECT,
         quota=Quota("alarms", default=2000),
@@ -323,7 +347,7 @@ KINDS: Final = (
     Kind(
         "stack",
         Stored(
-            "scheduler.records.stacks.StackRecord",
+            "scheduler.records.applications.stacks.StackRecord",
             "stacks",
             NAME_IN_PROJECT,
             indexed="is_due",
@@ -340,7 +364,7 @@ KINDS: Final = (
     Kind(
         "database instance",
         Stored(
-            "scheduler.records.databases.DatabaseRecord",
+            "scheduler.records.applications.databases.DatabaseRecord",
             "database_instances",
             NAME_IN_PROJECT,
             indexed="server_id volume_id port_id group_id floating_id",
@@ -360,7 +384,7 @@ KINDS: Final = (
     Kind(
         "database backup",
         Stored(
-            "scheduler.records.databases.DatabaseBackupRecord",
+            "scheduler.records.applications.databases.DatabaseBackupRecord",
             "database_backups",
             NAME_IN_PROJECT,
             indexed="instance_id",
@@ -371,7 +395,11 @@ KINDS: Final = (
     ),
     Kind(
         "database configuration",
-        Stored("scheduler.records.databases.DatabaseConfigurationRecord", "database_configurations", NAME_IN_PROJECT),
+        Stored(
+            "scheduler.records.applications.databases.DatabaseConfigurationRecord",
+            "database_configurations",
+            NAME_IN_PROJECT,
+        ),
         name="database-configuration",
         owner=Owner.PROJECT,
         quota=Quota("database_configurations", 1000),
@@ -379,7 +407,13 @@ KINDS: Final = (
     Kind("datastore", None, name="datastore", owner=Owner.CLOUD),
     Kind(
         "machine",
-        Stored("scheduler.records.machines.MachineRecord", "machines", unique=("name",), indexed="node", wide="log"),
+        Stored(
+            "scheduler.records.infrastructure.machines.MachineRecord",
+            "machines",
+            unique=("name",),
+            indexed="node",
+            wide="log",
+        ),
         name="machine",
         listing=Listing("ListMachines", by_project=False),
         command=Command(
@@ -391,29 +425,46 @@ KINDS: Final = (
     ),
     Kind(
         "machine port",
-        Stored("scheduler.records.machines.MachinePortRecord", "machine_ports", unique=("mac",), indexed="machine_id"),
+        Stored(
+            "scheduler.records.infrastructure.machines.MachinePortRecord",
+            "machine_ports",
+            unique=("mac",),
+            indexed="machine_id",
+        ),
         name="machine-port",
     ),
-    Kind("chassis", Stored("scheduler.records.machines.ChassisRecord", "machine_chassis"), name="chassis"),
+    Kind(
+        "chassis", Stored("scheduler.records.infrastructure.machines.ChassisRecord", "machine_chassis"), name="chassis"
+    ),
     # Parts of resources, and internal records.
-    Kind("database", Stored("scheduler.records.databases.RepositoryRecord", "database_repositories")),
+    Kind("database", Stored("scheduler.records.applications.databases.RepositoryRecord", "database_repositories")),
     Kind(
         "database secret",
         Stored(
-            "scheduler.records.databases.DatabaseSecretsRecord", "database_secrets", part_of=("id database_instances",)
+            "scheduler.records.applications.databases.DatabaseSecretsRecord",
+            "database_secrets",
+            part_of=("id database_instances",),
         ),
     ),
-    Kind("installer", Stored("scheduler.records.machines.InstallerRecord", "machine_installers", wide="log")),
-    Kind("attempt", Stored("scheduler.records.attempts.AttemptRecord", "attempts")),
-    Kind("database lease", Stored("scheduler.records.databases.DatabaseLeaseRecord", "database_leases")),
+    Kind(
+        "installer",
+        Stored("scheduler.records.infrastructure.machines.InstallerRecord", "machine_installers", wide="log"),
+    ),
+    Kind("attempt", Stored("scheduler.records.infrastructure.attempts.AttemptRecord", "attempts")),
+    Kind("database lease", Stored("scheduler.records.applications.databases.DatabaseLeaseRecord", "database_leases")),
     Kind(
         "stack source",
-        Stored("scheduler.records.stacks.StackSourceRecord", "stack_sources", indexed="root_id", part_of=OF_STACK),
+        Stored(
+            "scheduler.records.applications.stacks.StackSourceRecord",
+            "stack_sources",
+            indexed="root_id",
+            part_of=OF_STACK,
+        ),
     ),
     Kind(
         "stack resource",
         Stored(
-            "scheduler.records.stacks.StackResourceRecord",
+            "scheduler.records.applications.stacks.StackResourceRecord",
             "stack_resources",
             indexed="root_id stack_id kind nested_name reference_digest",
             wide="type reason",
@@ -423,7 +474,7 @@ KINDS: Final = (
     Kind(
         "stack event",
         Stored(
-            "scheduler.records.stacks.StackEventRecord",
+            "scheduler.records.applications.stacks.StackEventRecord",
             "stack_events",
             wide="resource_type physical_id reason path",
             indexed="root_id",
@@ -432,15 +483,25 @@ KINDS: Final = (
     ),
     Kind(
         "deleted stack",
-        Stored("scheduler.records.stacks.DeletedStackRecord", "deleted_stacks", indexed="owner", project="owner"),
+        Stored(
+            "scheduler.records.applications.stacks.DeletedStackRecord",
+            "deleted_stacks",
+            indexed="owner",
+            project="owner",
+        ),
     ),
-    Kind("BMC", Stored("scheduler.records.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
-    Kind("list of failures", Stored("scheduler.records.host_failures.HostFailuresRecord", "host_failures")),
-    Kind("record of guest services", Stored("scheduler.records.guest_services.GuestServicesRecord", "guest_services")),
+    Kind("BMC", Stored("scheduler.records.infrastructure.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
+    Kind(
+        "list of failures", Stored("scheduler.records.infrastructure.host_failures.HostFailuresRecord", "host_failures")
+    ),
+    Kind(
+        "record of guest services",
+        Stored("scheduler.records.compute.guest_services.GuestServicesRecord", "guest_services"),
+    ),
     Kind(
         "history entry",
         Stored(
-            "scheduler.records.alarms.AlarmHistoryRecord",
+            "scheduler.records.applications.alarms.AlarmHistoryRecord",
             "alarm_history",
             ("alarm_id number",),
             part_of=("alarm_id alarms",),
@@ -449,15 +510,15 @@ KINDS: Final = (
     Kind(
         "message",
         Stored(
-            "scheduler.records.alarms.AlarmMessageRecord",
+            "scheduler.records.applications.alarms.AlarmMessageRecord",
             "alarm_messages",
             indexed="alarm_id",
             part_of=("alarm_id alarms",),
         ),
     ),
-    Kind("lease", Stored("scheduler.records.alarms.AlarmLeaseRecord", "alarm_leases")),
-    Kind("cursor", Stored("scheduler.records.alarms.AlarmCursorRecord", "alarm_cursors")),
-    Kind("deleted image", Stored("scheduler.records.deleted_images.DeletedImageRecord", "deleted_images")),
+    Kind("lease", Stored("scheduler.records.applications.alarms.AlarmLeaseRecord", "alarm_leases")),
+    Kind("cursor", Stored("scheduler.records.applications.alarms.AlarmCursorRecord", "alarm_cursors")),
+    Kind("deleted image", Stored("scheduler.records.compute.deleted_images.DeletedImageRecord", "deleted_images")),
     Kind(
         "snapshot",
         Stored(
@@ -468,19 +529,24 @@ KINDS: Final = (
         ),
         quota=Quota("snapshots", help="Number of snapshots of volumes and servers."),
     ),
-    Kind("zone record", Stored("scheduler.records.zones.ReportedZonesRecord", "reported_zones", wide="zones")),
+    Kind(
+        "zone record",
+        Stored("scheduler.records.infrastructure.zones.ReportedZonesRecord", "reported_zones", wide="zones"),
+    ),
     Kind(
         "limit",
-        Stored("scheduler.records.volume_limits.TypeLimitsRecord", "volume_type_limits", wide="iops bytes_per_s"),
+        Stored(
+            "scheduler.records.volume.volume_limits.TypeLimitsRecord", "volume_type_limits", wide="iops bytes_per_s"
+        ),
     ),
     Kind(
         "description of a backup",
-        Stored("scheduler.records.backup_notes.BackupNotesRecord", "backup_notes", part_of=("id backups",)),
+        Stored("scheduler.records.volume.backup_notes.BackupNotesRecord", "backup_notes", part_of=("id backups",)),
     ),
     Kind(
         "console token",
         Stored(
-            "scheduler.records.console_tokens.ConsoleTokenRecord",
+            "scheduler.records.compute.console_tokens.ConsoleTokenRecord",
             "console_tokens",
             indexed="server_id",
             part_of=("server_id servers",),
@@ -489,7 +555,7 @@ KINDS: Final = (
     Kind(
         "first boot",
         Stored(
-            "scheduler.records.first_boot.FirstBootRecord",
+            "scheduler.records.compute.first_boot.FirstBootRecord",
             "first_boots",
             wide="sealed_password",
             part_of=("id servers",),
@@ -498,7 +564,7 @@ KINDS: Final = (
     Kind(
         "listener",
         Stored(
-            "scheduler.records.balancers.ListenerRecord",
+            "scheduler.records.network.balancers.ListenerRecord",
             "balancer_listeners",
             indexed="balancer_id",
             part_of=OF_BALANCER,
@@ -507,19 +573,25 @@ KINDS: Final = (
     Kind(
         "member pool",
         Stored(
-            "scheduler.records.balancers.MemberPoolRecord", "balancer_pools", indexed="balancer_id", part_of=OF_BALANCER
+            "scheduler.records.network.balancers.MemberPoolRecord",
+            "balancer_pools",
+            indexed="balancer_id",
+            part_of=OF_BALANCER,
         ),
     ),
     Kind(
         "member",
         Stored(
-            "scheduler.records.balancers.MemberRecord", "balancer_members", indexed="balancer_id", part_of=OF_BALANCER
+            "scheduler.records.network.balancers.MemberRecord",
+            "balancer_members",
+            indexed="balancer_id",
+            part_of=OF_BALANCER,
         ),
     ),
     Kind(
         "health monitor",
         Stored(
-            "scheduler.records.balancers.MonitorRecord",
+            "scheduler.records.network.balancers.MonitorRecord",
             "balancer_monitors",
             indexed="balancer_id",
             wide="path",
@@ -529,17 +601,17 @@ KINDS: Final = (
     Kind(
         "address",
         Stored(
-            "scheduler.records.networks.AddressRecord",
+            "scheduler.records.network.networks.AddressRecord",
             "addresses",
             indexed="subnet_id owner_id",
             part_of=("owner_id ports", "owner_id floating_ips"),
         ),
     ),
-    Kind("network quota", Stored("scheduler.records.networks.NetworkQuotaRecord", "network_quotas")),
+    Kind("network quota", Stored("scheduler.records.network.networks.NetworkQuotaRecord", "network_quotas")),
     Kind(
         "bandwidth limit",
         Stored(
-            "scheduler.records.qos.BandwidthLimitRecord",
+            "scheduler.records.network.qos.BandwidthLimitRecord",
             "bandwidth_limits",
             unique=("policy_id direction",),
             part_of=("policy_id qos_policies",),

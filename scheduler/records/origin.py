@@ -7,7 +7,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from scheduler.records import store
-from scheduler.records.pool_notes import read_note, write_note
+from scheduler.records.infrastructure.pool_notes import read_note, write_note
 from scheduler.records.types import PoolRecord
 
 _NO_POOL: Final = ""

@@ -19,10 +19,11 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.schema import CreateColumn
 
 from scheduler.errors import SchedulerError
-from scheduler.records import project_bytes, store
-from scheduler.records.networks import NetworkQuotaRecord
-from scheduler.records.pool_notes import POOL_NOTES
-from scheduler.records.quota_table import RECORD_BYTES
+from scheduler.records import store
+from scheduler.records.infrastructure.pool_notes import POOL_NOTES
+from scheduler.records.network.networks import NetworkQuotaRecord
+from scheduler.records.quotas import project_bytes
+from scheduler.records.quotas.quota_table import RECORD_BYTES
 from scheduler.sql.database import open_engine
 from scheduler.sql.postgresql import allow_long_work
 

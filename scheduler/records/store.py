@@ -38,12 +38,12 @@ from sqlalchemy import (
 )
 from sqlalchemy.exc import IntegrityError
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import SchedulerError
 from scheduler.records import tables
-from scheduler.records.decoding import from_values as from_values
-from scheduler.records.decoding import row_reader, stored_row_reader
 from scheduler.records.kinds import KINDS
+from scheduler.records.mapping.decoding import from_values as from_values
+from scheduler.records.mapping.decoding import row_reader, stored_row_reader
 from scheduler.records.types import (
     TaskRecord,
 )
@@ -231,7 +231,7 @@ def matching(connection: Connection, kind: type[R], name: str, project: str = ""
 def named(connection: Connection, kind: type[R], name: str, project: str = "", *, lock: bool = False) -> R:
     """The record that has that id, or else is called so, or else whose id begins so. NoSuchRecord, AmbiguousName.
 
-    What belongs to a project is looked up through `scheduler.references`.
+    What belongs to a project is looked up through `scheduler.transactions.references`.
     """
     table = TABLES[kind]
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from sqlalchemy import Column, Index, LargeBinary, String, Table
 
-from scheduler.records.columns import derive_table
 from scheduler.records.kinds import KINDS
+from scheduler.records.mapping.columns import derive_table
 from scheduler.sql.metadata import METADATA
 
 TABLES: Final[Mapping[type[Any], Table]] = {

@@ -4,7 +4,7 @@ Problem: a row handed around as a dict is checked nowhere, and an object that a 
 changes under its reader's hands.
 
 Idea: one frozen class a table, made from a row and never written back; a change is an UPDATE that names its columns (see
-`scheduler.records.store`). `scheduler.records.columns` derives the table from the class.
+`scheduler.records.store`). `scheduler.records.mapping.columns` derives the table from the class.
 
 Units: times are seconds since 1970 (UTC), sizes bytes, except memory of flavors and servers: MiB, as placement has it.
 """
@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
 from typing import Any, Final
 
-from scheduler.disk_ids import FlavorDisk
+from scheduler.records.disk_ids import FlavorDisk
 from scheduler.records.hardware import PLAIN, VirtualHardware
-from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
+from scheduler.records.mapping.json_fields import OMIT_DEFAULT, JsonFields
 
 
 class ServerState(Enum):
@@ -159,7 +159,7 @@ class ImageRecord:
     fault: str = ""
     firmware: Firmware = Firmware.DEFAULT
     template: Mapping[str, Any] = field(default_factory=dict)
-    """The template of an exported VM: a `scheduler.records.templates.Template`."""
+    """The template of an exported VM: a `scheduler.records.compute.templates.Template`."""
     project: str = ""
     """Its owner; empty for the cloud itself."""
     visibility: Visibility = Visibility.PUBLIC

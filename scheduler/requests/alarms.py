@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
-    from scheduler.records.alarms import AlarmHistoryRecord, AlarmRecord
-    from scheduler.requests.answers.alarms import AlarmDetails
+    from scheduler.answers.alarms import AlarmDetails
+    from scheduler.records.applications.alarms import AlarmHistoryRecord, AlarmRecord
 
 
 class CreateAlarm(InProject["AlarmRecord"], action="alarm.create"):

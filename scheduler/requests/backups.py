@@ -8,13 +8,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.backups.losses import Losses
-    from scheduler.lifecycle.backups.schedules import ScheduleSettings
-    from scheduler.lifecycle.volumes.volume_operations import Notes
-    from scheduler.records.backup_notes import BackupNotesRecord
-    from scheduler.records.backups import BackupRecord
-    from scheduler.requests.answers.servers import ServerWork
-    from scheduler.requests.answers.storage import (
+    from scheduler.answers.servers import ServerWork
+    from scheduler.answers.storage import (
         BackupWork,
         Protection,
         Scan,
@@ -22,6 +17,11 @@ if TYPE_CHECKING:
         VolumeBackup,
         VolumeWork,
     )
+    from scheduler.backups.losses import Losses
+    from scheduler.lifecycle.backups.schedules import ScheduleSettings
+    from scheduler.lifecycle.volumes.volume_operations import Notes
+    from scheduler.records.volume.backup_notes import BackupNotesRecord
+    from scheduler.records.volume.backups import BackupRecord
 
 
 class CreateBackup(InProject["BackupWork"], action="backup.create"):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.networks import BalancerDetails
     from scheduler.networks.balancers.wanted import (
         ListenerSettings,
         MemberSettings,
@@ -20,8 +21,7 @@ if TYPE_CHECKING:
         Settings,
         Vip,
     )
-    from scheduler.records.balancers import BalancerRecord
-    from scheduler.requests.answers.networks import BalancerDetails
+    from scheduler.records.network.balancers import BalancerRecord
 
 
 class ListBalancers(Request["tuple[BalancerDetails, ...]"], action="load-balancer.list"):

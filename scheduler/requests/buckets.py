@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.buckets import BucketDetails, BucketKeyDetails
+    from scheduler.answers.buckets import BucketDetails, BucketKeyDetails
 
 
 class ShowBucket(InProject["BucketDetails"], action="bucket.show"):

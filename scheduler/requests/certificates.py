@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
-    from scheduler.records.balancers import CertificateRecord
-    from scheduler.requests.answers.networks import CertificateDetails, SecretContainer, StackSecret
+    from scheduler.answers.networks import CertificateDetails, SecretContainer, StackSecret
+    from scheduler.records.network.balancers import CertificateRecord
 
 
 class CreateCertificate(InProject["CertificateRecord"], action="certificate.create"):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase, NewUser
+    from scheduler.answers.databases import DatabaseUser, LogicalDatabase, NewUser
 
 
 class ListDatabaseUsers(InProject["tuple[DatabaseUser, ...]"], action="database.user-list"):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.databases import DatabaseTransfer
+    from scheduler.answers.databases import DatabaseTransfer
 
 
 class PutDatabaseImportPiece(InProject[None], action="database.import-piece"):

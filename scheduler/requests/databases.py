@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, Resource
 
 if TYPE_CHECKING:
-    from scheduler.records.databases import DatabaseBackupRecord, DatabasePart, RepositoryRecord
-    from scheduler.requests.answers.databases import (
+    from scheduler.answers.databases import (
         ConfigurationDetails,
         DatabaseDetails,
         Datastore,
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
         LogicalDatabase,
         NewUser,
     )
+    from scheduler.records.applications.databases import DatabaseBackupRecord, DatabasePart, RepositoryRecord
 
 
 class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):

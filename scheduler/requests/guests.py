@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.servers import ConsoleToken
     from scheduler.lifecycle.servers.labels import Labels
-    from scheduler.records.first_boot import KeyPairRecord
-    from scheduler.requests.answers.servers import ConsoleToken
+    from scheduler.records.compute.first_boot import KeyPairRecord
 
 
 class CreateConsoleToken(InProject["ConsoleToken"], action="server.console-token"):

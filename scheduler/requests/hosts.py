@@ -8,10 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
-    from scheduler.lifecycle.servers.labels import Labels
-    from scheduler.records.aggregates import AggregateRecord
-    from scheduler.records.types import HostRecord
-    from scheduler.requests.answers.hosts import (
+    from scheduler.answers.hosts import (
         AggregateDetails,
         Drain,
         HostDetails,
@@ -24,7 +21,10 @@ if TYPE_CHECKING:
         ZoneDetails,
         ZoneSummary,
     )
-    from scheduler.requests.answers.servers import ServerWork
+    from scheduler.answers.servers import ServerWork
+    from scheduler.lifecycle.servers.labels import Labels
+    from scheduler.records.infrastructure.aggregates import AggregateRecord
+    from scheduler.records.types import HostRecord
 
 
 class ListHosts(Request["tuple[HostDetails, ...]"], action="host.list"):

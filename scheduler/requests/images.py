@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.images import ImageDetails, ImageFile, ImageMember, ImageWork, TemplateDetails
     from scheduler.lifecycle.images.image_catalog import ImageSettings
-    from scheduler.records.templates import Template
+    from scheduler.records.compute.templates import Template
     from scheduler.records.types import Firmware, FlavorRecord, ImageRecord, Sharing, Visibility
-    from scheduler.requests.answers.images import ImageDetails, ImageFile, ImageMember, ImageWork, TemplateDetails
 
 
 class CreateFlavor(Request["FlavorRecord"], action="flavor.create"):

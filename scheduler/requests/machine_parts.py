@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
-    from scheduler.records.machines import ChassisRecord, MachinePortRecord
+    from scheduler.records.infrastructure.machines import ChassisRecord, MachinePortRecord
 
 
 class CreateMachineEntry(Request[str], action="machine.entry-create"):

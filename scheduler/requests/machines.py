@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
-    from scheduler.records.machines import NodeSetup
-    from scheduler.requests.answers.machines import JoinPlan, MachineDetails, Newcomer
+    from scheduler.answers.machines import JoinPlan, MachineDetails, Newcomer
+    from scheduler.records.infrastructure.machines import NodeSetup
 
 BOOT_MINUTES_MAX: Final = 20
 """An installation waits no longer."""
@@ -234,6 +234,6 @@ class ChooseBoot(Request[bool], action="machine.choose-boot", reads=True):
 
 
 class InstallerCall(Request[str], action="machine.call"):
-    """A `scheduler.installer_protocol.Call`, answered with a `Reply`. Both are JSON. A boot server passes it on."""
+    """A `scheduler.formats.installer_protocol.Call`, answered with a `Reply`. Both are JSON. A boot server passes it on."""
 
     call: str = field(repr=False)

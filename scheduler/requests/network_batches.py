@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
-    from scheduler.records.networks import PortRecord, RuleRecord, SecurityGroupRecord
-    from scheduler.requests.answers.networks import NetworkDetails, SubnetDetails
+    from scheduler.answers.networks import NetworkDetails, SubnetDetails
+    from scheduler.records.network.networks import PortRecord, RuleRecord, SecurityGroupRecord
     from scheduler.requests.networks import CreateNetwork, CreateProjectNetwork, CreateSubnet
     from scheduler.requests.ports import CreatePort
     from scheduler.requests.security_groups import AddRules, CreateSecurityGroup

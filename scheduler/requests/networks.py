@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Literal
 from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.networks import NetworkDetails, NetworkOffer, NicWork, SubnetDetails
     from scheduler.networks import ports
     from scheduler.networks.operations import subnets
     from scheduler.networks.operations.notes import Notes
     from scheduler.networks.operations.subnet_pools import PoolSettings
     from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
     from scheduler.networks.trial.drafts import Finding, Wiring
-    from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
-    from scheduler.requests.answers.networks import NetworkDetails, NetworkOffer, NicWork, SubnetDetails
+    from scheduler.records.network.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
 
 
 class CreateNetwork(InProject["NetworkDetails"], action="network.create"):

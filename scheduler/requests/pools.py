@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.pools import ExerciseProgress, NetworkDetails, PoolCheck, PoolDetails, Reconciled
+    from scheduler.answers.pools import ExerciseProgress, NetworkDetails, PoolCheck, PoolDetails, Reconciled
 
 
 class AddPool(Request["PoolDetails"], action="pool.create"):

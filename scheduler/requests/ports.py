@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Keys, Request, Resource, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.networks import NodePorts, PortDetails
     from scheduler.networks import ports
     from scheduler.networks.operations import port_security
     from scheduler.networks.operations.notes import Notes
     from scheduler.networks.trace.values import Trace
-    from scheduler.records.networks import PortRecord
-    from scheduler.requests.answers.networks import NodePorts, PortDetails
+    from scheduler.records.network.networks import PortRecord
 
 
 class ListPorts(Request["tuple[PortDetails, ...]"], action="port.list"):

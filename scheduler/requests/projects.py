@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request, Resource
 
 if TYPE_CHECKING:
-    from scheduler.records.networks import NetworkQuotaRecord
-    from scheduler.requests.answers.projects import NetworkQuota, QuotaDetails, Statistics, UsageHistory
+    from scheduler.answers.projects import NetworkQuota, QuotaDetails, Statistics, UsageHistory
+    from scheduler.records.network.networks import NetworkQuotaRecord
 
 
 class ClearProject(Request[None], action="project.clear"):

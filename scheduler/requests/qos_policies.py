@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.networks import QosPolicyDetails
     from scheduler.networks.operations.notes import Notes
-    from scheduler.records.networks import Direction
-    from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
-    from scheduler.requests.answers.networks import QosPolicyDetails
+    from scheduler.records.network.networks import Direction
+    from scheduler.records.network.qos import BandwidthLimitRecord, QosPolicyRecord
 
 
 class CanLimitBandwidth(Request[bool], action="qos-policy.status"):

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.storage import RingUpkeep
     from scheduler.lifecycle.ring_upkeep.lost_sectors import SectorRepair
     from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery
-    from scheduler.requests.answers.storage import RingUpkeep
 
 
 class ShowRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-show"):

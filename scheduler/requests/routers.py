@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.networks import FloatingIpDetails, Gateway, RouterDetails, RouterWork
     from scheduler.lifecycle.servers.needs import Need
     from scheduler.networks import ports
     from scheduler.networks.operations.notes import Notes
     from scheduler.networks.operations.port_forwarding import Forwarding
-    from scheduler.records.networks import FloatingIpRecord
-    from scheduler.requests.answers.networks import FloatingIpDetails, Gateway, RouterDetails, RouterWork
+    from scheduler.records.network.networks import FloatingIpRecord
 
 
 class CreateRouter(InProject["RouterWork"], action="router.create"):

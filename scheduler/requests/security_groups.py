@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.networks import RuleDetails, SecurityGroupDetails
     from scheduler.networks.operations import security_groups
     from scheduler.networks.operations.notes import Notes
-    from scheduler.records.networks import RuleRecord, SecurityGroupRecord
+    from scheduler.records.network.networks import RuleRecord, SecurityGroupRecord
     from scheduler.records.types import ServerRecord
-    from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
 
 
 class CreateSecurityGroup(InProject["SecurityGroupRecord"], action="security-group.create"):

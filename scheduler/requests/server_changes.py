@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.servers import ServerWork
     from scheduler.first_boot.servers import FirstBoot
     from scheduler.lifecycle.servers.labels import Labels
     from scheduler.lifecycle.servers.server_notes import ServerNotes
     from scheduler.records.hardware import PLAIN, VirtualHardware
     from scheduler.records.types import Firmware
-    from scheduler.requests.answers.servers import ServerWork
 
 
 class ResizeServer(InProject["ServerWork"], action="server.resize"):

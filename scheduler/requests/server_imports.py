@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, Resource
 
 if TYPE_CHECKING:
+    from scheduler.answers.servers import ImportBegun, ImportPlan, ServerDetails, ServerWork
     from scheduler.lifecycle.servers.import_operations import NewImport
-    from scheduler.requests.answers.servers import ImportBegun, ImportPlan, ServerDetails, ServerWork
     from scheduler.server_import.machine import Machine
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, Resource, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.servers import GroupDetails, PlacementReport, Preview, ServerDetails, ServerWork
     from scheduler.drivers.hypervisor import PowerAction
     from scheduler.lifecycle.clones.request import NewClone
     from scheduler.lifecycle.servers.labels import Labels
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from scheduler.lifecycle.servers.summaries import ServerSummary
     from scheduler.placement.request import Policy
     from scheduler.records.types import GroupRecord, SnapshotRecord
-    from scheduler.requests.answers.servers import GroupDetails, PlacementReport, Preview, ServerDetails, ServerWork
 
 
 class CreateServer(Request["ServerWork"], action="server.create"):

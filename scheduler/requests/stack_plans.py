@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject
 
 if TYPE_CHECKING:
-    from scheduler.records.stack_source import StackSource
-    from scheduler.requests.answers.stack_plans import StackPlan
+    from scheduler.answers.stack_plans import StackPlan
+    from scheduler.records.applications.stack_source import StackSource
 
 
 class PlanStack(InProject["StackPlan"], action="stack.plan", reads=True):

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
-    from scheduler.records.stack_source import StackSource
-    from scheduler.requests.answers.stack_templates import ResourceTypeDetails, TemplateReport, TemplateVersion
+    from scheduler.answers.stack_templates import ResourceTypeDetails, TemplateReport, TemplateVersion
+    from scheduler.records.applications.stack_source import StackSource
 
 
 class ValidateTemplate(Request["TemplateReport"], action="stack.validate", reads=True):

@@ -13,15 +13,15 @@ from scheduler.requests.base import InProject, Request
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from scheduler.records.stack_source import StackSource
-    from scheduler.records.stacks import StackEventRecord
-    from scheduler.requests.answers.scaling_stacks import ScalingStack
-    from scheduler.requests.answers.stacks import (
+    from scheduler.answers.scaling_stacks import ScalingStack
+    from scheduler.answers.stacks import (
         StackDetails,
         StackDocuments,
         StackResource,
         StackSummary,
     )
+    from scheduler.records.applications.stack_source import StackSource
+    from scheduler.records.applications.stacks import StackEventRecord
 
 CONSENT_TAG: Final = "destroy-data:"
 """With a resource's path after it, a tag that acts like `UpdateStack.destroy_data`. It is not stored."""

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.hosts import HostStats, ResourceStats, ServerStats, StorageUsage
     from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
     from scheduler.lifecycle.health.report import CloudHealth, CloudLoss
     from scheduler.lifecycle.metrics.history import Period, Series
-    from scheduler.requests.answers.hosts import HostStats, ResourceStats, ServerStats, StorageUsage
 
 
 class ListServerStats(Request["tuple[ServerStats, ...]"], action="server.stats-list"):

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.storage import DefaultStorage, StorageDetails, VolumeTypeDetails
     from scheduler.drivers.storage import DriveChange, DriveProgress, StorageChange, StorageOutcome, StorageSpec
     from scheduler.pools.safety.ring import RingHealth
-    from scheduler.records.volume_limits import QosSpecRecord
-    from scheduler.records.volume_types import VolumeTypeRecord
-    from scheduler.requests.answers.storage import DefaultStorage, StorageDetails, VolumeTypeDetails
+    from scheduler.records.volume.volume_limits import QosSpecRecord
+    from scheduler.records.volume.volume_types import VolumeTypeRecord
 
 
 class ShowDefaultStorage(Request["DefaultStorage"], action="storage.default-show"):

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.projects import HistoryEntry
     from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord
-    from scheduler.requests.answers.projects import HistoryEntry
 
 
 class WaitForTask(Request["TaskRecord"], action="task.show"):

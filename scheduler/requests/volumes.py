@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.storage import Message, VolumeDetails, VolumeWork
     from scheduler.lifecycle.servers.labels import Labels
     from scheduler.lifecycle.volumes.volume_operations import Notes
     from scheduler.records.types import SnapshotRecord
-    from scheduler.requests.answers.storage import Message, VolumeDetails, VolumeWork
 
 
 class CreateVolume(InProject["VolumeWork"], action="volume.create"):

@@ -19,7 +19,7 @@ from xml.etree.ElementTree import Element, ParseError
 
 from defusedxml.ElementTree import fromstring
 
-from ring.xml_limits import BeyondLimit, HasDocumentType, check_xml
+from ringstead_common.xml_limits import BeyondLimit, HasDocumentType, check_xml
 from scheduler.server_import.machine import (
     DEVICES_MAX,
     BadFile,

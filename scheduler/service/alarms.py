@@ -11,8 +11,7 @@ from typing import Any
 import trio
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.alarms import actions, events, history, resources
 from scheduler.alarms.evaluator import LOCK, Evaluator
 from scheduler.alarms.event_alarms import FIRINGS_MAX
@@ -23,11 +22,12 @@ from scheduler.alarms.observer import Observer
 from scheduler.alarms.outbox import Outbox, Send
 from scheduler.alarms.settings import checked_settings, settings_of
 from scheduler.alarms.wording import condition_text
+from scheduler.answers.alarms import AlarmDetails
 from scheduler.errors import RequestError
 from scheduler.leases.attempts import HELD
 from scheduler.lifecycle.controller import Controller
 from scheduler.records import store
-from scheduler.records.alarms import (
+from scheduler.records.applications.alarms import (
     ACTION_LISTS,
     CREATION,
     EVENT,
@@ -39,7 +39,7 @@ from scheduler.records.alarms import (
     AlarmRecord,
     AlarmRule,
 )
-from scheduler.records.balancers import BalancerRecord, MemberPoolRecord
+from scheduler.records.network.balancers import BalancerRecord, MemberPoolRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerRecord
 from scheduler.requests.alarms import (
@@ -52,10 +52,10 @@ from scheduler.requests.alarms import (
     ShowAlarm,
     UpdateAlarm,
 )
-from scheduler.requests.answers.alarms import AlarmDetails
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import CloudService, Context, handles
 from scheduler.stacks.engine import signals
+from scheduler.transactions import references
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext, check_name

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
+from scheduler.answers.buckets import BucketDetails, BucketKeyDetails
 from scheduler.errors import RequestError
 from scheduler.requests import buckets
-from scheduler.requests.answers.buckets import BucketDetails, BucketKeyDetails
 from scheduler.requests.base import A, Request
 from scheduler.service.service import Context, handles
 

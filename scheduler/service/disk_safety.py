@@ -18,9 +18,9 @@ from scheduler.pools.safety.ring import JudgedRing, Loss, RingHealth, Trouble, l
 from scheduler.pools.safety.stores import bad_block_troubles
 from scheduler.pools.safety.words import NAMES_MAX
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import SERVERS, SNAPSHOTS, VOLUMES
 from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import Context, handles
 

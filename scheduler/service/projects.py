@@ -7,9 +7,9 @@ from sqlalchemy import Connection
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks.operations.security_groups import delete_group
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, RepositoryRecord
-from scheduler.records.networks import SecurityGroupRecord
-from scheduler.records.stacks import DeletedStackRecord
+from scheduler.records.applications.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.applications.stacks import DeletedStackRecord
+from scheduler.records.network.networks import SecurityGroupRecord
 from scheduler.records.types import TaskRecord
 from scheduler.requests.projects import ClearProject
 from scheduler.service.compute.flavors import withdraw_flavors

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import fields, replace
 from typing import Final
 
+from scheduler.answers.projects import QuotaDetails, Statistics
 from scheduler.drivers.replication import RING_SR
 from scheduler.errors import RequestError
 from scheduler.lifecycle.held_operations import held_count
@@ -12,7 +13,6 @@ from scheduler.placement.claim import Quota, Role
 from scheduler.pools.storage_choice import read_default
 from scheduler.records import store
 from scheduler.records.types import PoolRecord
-from scheduler.requests.answers.projects import QuotaDetails, Statistics
 from scheduler.requests.projects import SetQuota, ShowQuota, ShowStatistics
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_guard import mark_refusals

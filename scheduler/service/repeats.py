@@ -23,18 +23,18 @@ from typing import Any, Final, TypeVar, cast
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import ErrorKind, RequestError, SchedulerError, ServiceError
 from scheduler.lifecycle.servers.creation_operations import first_task
 from scheduler.networks.operations import keeper
 from scheduler.records import store
-from scheduler.records.networks import RouterRecord
+from scheduler.records.network.networks import RouterRecord
 from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.requests.base import InProject, Request
 from scheduler.service.service import Context
 from scheduler.service.tasks import await_claim
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.tasks import open_task
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, check_id, check_name
 
 IDS_MAX: Final = 250

@@ -17,7 +17,7 @@ from functools import cache
 from typing import Any, Final
 
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.requests.base import Request
 from scheduler.requests.networks import CheckWiring
 from scheduler.requests.servers import CheckRoom

@@ -15,20 +15,20 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final, TypeVar
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.notes import notes_of, volume_backup
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.reconcile import owner_lost
 from scheduler.records import store
-from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.backups import BackupState
 from scheduler.records.types import MARKED_FAILED, ServerRecord, ServerState, SnapshotRecord, VolumeRecord, VolumeState
+from scheduler.records.volume.backup_notes import BackupNotesRecord
+from scheduler.records.volume.backups import BackupState
 from scheduler.requests.base import InProject
 from scheduler.requests.resets import ResetServer, ResetVolume, ResetVolumeBackup, ResetVolumeSnapshot
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis
 
 R = TypeVar("R", ServerRecord, VolumeRecord)

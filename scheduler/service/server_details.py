@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from sqlalchemy import Connection, Table, select
 
+from scheduler.answers.servers import ServerDetails
 from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import HostFacts, Refused
 from scheduler.drivers.stalls import Stall
@@ -14,7 +15,7 @@ from scheduler.drivers.virtual_hardware import hardware_verbs
 from scheduler.pools.links import PoolLink
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
 from scheduler.records.tables import FIRST_BOOTS, GROUPS, HOSTS, IMAGES
 from scheduler.records.types import (
     GroupRecord,
@@ -26,7 +27,6 @@ from scheduler.records.types import (
     TaskState,
     VolumeRecord,
 )
-from scheduler.requests.answers.servers import ServerDetails
 from scheduler.tasks import tasks
 
 

@@ -11,8 +11,8 @@ has no rules of its own.
 Rejected: a method for each operation that calls `may` itself. One that forgets looks like all others.
 
 What changes something names its project, and the thing is looked for there. To look, a request may leave the project out: it
-means any, `may` is asked just that, and asked again about the project of each thing that is found. `scheduler.references`
-resolves what a request refers to, and `defaults.py` fills in what it leaves out.
+means any, `may` is asked just that, and asked again about the project of each thing that is found.
+`scheduler.transactions.references` resolves what a request refers to, and `defaults.py` fills in what it leaves out.
 """
 
 from __future__ import annotations
@@ -34,11 +34,10 @@ from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.pools.links import Pools
 from scheduler.records import store
+from scheduler.records.applications.stacks import IN_PROGRESS, ROLLBACK, StackRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import IN_PROGRESS, ROLLBACK, StackRecord
 from scheduler.records.store import NoSuchName
 from scheduler.records.types import PoolRecord
-from scheduler.references import other_owners
 from scheduler.requests.base import A, Request, Resource
 from scheduler.service.errors import explain, in_other_projects
 from scheduler.service.host_names import without_hosts
@@ -47,11 +46,12 @@ from scheduler.tasks.tools import Tools
 from scheduler.transactions import size_guard
 from scheduler.transactions.database_parts import PartGuard, is_guarded
 from scheduler.transactions.operations import NoPlace, TransactionContext
+from scheduler.transactions.references import other_owners
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller
     from scheduler.managed_databases.engine.runner import DatabaseRunner
-    from scheduler.records.databases import DatabaseRecord
+    from scheduler.records.applications.databases import DatabaseRecord
     from scheduler.stacks.engine.runner import Engine
     from scheduler.stacks.state import Ask
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from scheduler.answers.projects import UsageHistory
 from scheduler.claims.history import spans_between
 from scheduler.pools.placement_requests import guest_memory_mib
-from scheduler.requests.answers.projects import UsageHistory
 from scheduler.requests.projects import ShowUsage
 from scheduler.service.service import Context, handles
 

@@ -26,8 +26,8 @@ from sqlalchemy import Connection, select
 
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records import store
+from scheduler.records.applications.stacks import StackResourceRecord, StackSourceRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import StackResourceRecord, StackSourceRecord
 from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.sizes import Size, json_pieces, size_of
 

@@ -13,9 +13,9 @@ from typing import Any, Literal, TypeVar
 from sqlalchemy import Connection
 
 from scheduler.records import store
+from scheduler.records.applications.stack_source import StackSource
+from scheduler.records.applications.stacks import STACK_TYPE, StackRecord, StackResourceRecord, StackSourceRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stack_source import StackSource
-from scheduler.records.stacks import STACK_TYPE, StackRecord, StackResourceRecord, StackSourceRecord
 from scheduler.requests.base import Request
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot.definition import Identity

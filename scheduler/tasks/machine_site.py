@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from scheduler.errors import SchedulerError
-from scheduler.installer_protocol import Download
+from scheduler.formats.installer_protocol import Download
 from scheduler.records.types import ImageRecord
 
 

@@ -14,10 +14,10 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from scheduler.public_names import zone_label
+from scheduler.formats.public_names import zone_label
 from scheduler.records import store
-from scheduler.records.machines import MachineRecord
-from scheduler.records.networks import NetworkRecord
+from scheduler.records.infrastructure.machines import MachineRecord
+from scheduler.records.network.networks import NetworkRecord
 from scheduler.records.tables import BACKUPS
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
 from scheduler.tasks.task_data.servers import UNSHELVE, ResizeData

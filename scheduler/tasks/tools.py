@@ -37,7 +37,7 @@ from scheduler.placement.placement import Explanation, VolumePlacement
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import Host, Sr
 from scheduler.pools.links import Pools
-from scheduler.records.json_fields import JsonFields
+from scheduler.records.mapping.json_fields import JsonFields
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskData, TaskRecord
 from scheduler.sql.database import Database

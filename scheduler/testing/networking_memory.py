@@ -9,7 +9,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, NetworkFacts, PowerState, WrongState
 from scheduler.drivers.networking import GuestFacts, NicFacts, WantedNic
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.testing.hypervisor_memory import Step
 from scheduler.testing.pool_memory import MemoryPool
 

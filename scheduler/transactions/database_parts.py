@@ -24,13 +24,13 @@ from sqlalchemy import Connection, bindparam, or_, select
 
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records import store
-from scheduler.records.databases import DatabasePart, DatabaseRecord
-from scheduler.records.declaration import Owner
+from scheduler.records.applications.databases import DatabasePart, DatabaseRecord
 from scheduler.records.kinds import BY_NAME
-from scheduler.records.networks import FloatingIpRecord, PortRecord, SecurityGroupRecord
+from scheduler.records.mapping.declaration import Owner
+from scheduler.records.network.networks import FloatingIpRecord, PortRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
-from scheduler.references import IdInUse
 from scheduler.sql import statements
+from scheduler.transactions.references import IdInUse
 
 PART_COLUMNS: Final[dict[type[Any] | None, str]] = {
     ServerRecord: "server_id",

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
-from scheduler import quotas
 from scheduler.records import store
+from scheduler.transactions import quotas
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import TransactionContext, check_name
 

@@ -18,20 +18,18 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.drivers.limits import DISK_BYTES_MAX as DISK_BYTES_MAX
 from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
 from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError, SchedulerError
+from scheduler.formats.public_names import zone_label
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.pools.links import UUID
 from scheduler.pools.placement_requests import parse_zone
 from scheduler.pools.zones import RecordedZones
-from scheduler.public_names import zone_label
 from scheduler.records import store, tables
-from scheduler.records.backups import BackupRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import (
     ImageRecord,
@@ -44,10 +42,12 @@ from scheduler.records.types import (
     TaskState,
     VolumeRecord,
 )
-from scheduler.references import find_image
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.tasks import holds, tasks
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_names import stage_text, task_text
+from scheduler.transactions import references
+from scheduler.transactions.references import find_image
 
 NAME_CHARACTERS_MAX: Final = 63
 _SETTLED: Final = frozenset({ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED})

@@ -17,12 +17,12 @@ from typing import Final, TypeVar
 
 from sqlalchemy import Connection
 
-from scheduler import quotas
 from scheduler.errors import QuotaExceeded
-from scheduler.records import project_bytes
-from scheduler.records.quota_table import RECORD_BYTES
+from scheduler.records.quotas import project_bytes
+from scheduler.records.quotas.quota_table import RECORD_BYTES
 from scheduler.sql.database import around_transactions
 from scheduler.sql.statements import is_sqlite
+from scheduler.transactions import quotas
 
 T = TypeVar("T")
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from scheduler.answers.databases import LogicalDatabase
 from scheduler.managed_databases.guest_protocol import Add, JobKind, Login, Phase, ReadLog, ReadStatus, SetRoot, Source
 from scheduler.managed_databases.postgresql import MODULES, verifier
-from scheduler.requests.answers.databases import LogicalDatabase
 from tests.support.database_daemon import TIMEOUT_S, QemuDaemon, secure_store
 from tests.support.guest import built
 from tests.support.sizes import full_size_only

@@ -18,7 +18,7 @@ from ringstead.commands.cluster.remotes import with_sites
 from ringstead.services.controller.buckets.client import Apis
 from ringstead.services.controller.buckets.service import StoreBuckets
 from ringstead.services.controller.repositories.service import StoreRepositories
-from scheduler.records.databases import RepositoryDescription, RepositoryRecord
+from scheduler.records.applications.databases import RepositoryDescription, RepositoryRecord
 from tests.support.cluster import TestCluster
 from tests.support.operator import Operator
 from tests.support.repositories import BUCKET, ID, LEASE

@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import expect
 
 from bench.exports import Content, descriptor, item, vma, write_manifest, write_vmdk
-from scheduler.zstd import zstd
+from scheduler.formats.zstd import zstd
 from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
 from tests.support.cluster import GuestCluster
 from tests.support.guest import idle_disk

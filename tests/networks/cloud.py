@@ -18,7 +18,7 @@ from scheduler.networks.operations import keeper
 from scheduler.networks.operations.fabric import fabric_status
 from scheduler.networks.ports import WantedAddress
 from scheduler.records import store
-from scheduler.records.networks import PortRecord
+from scheduler.records.network.networks import PortRecord
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.ports import CreatePort, TraceConnection
 from scheduler.service.service import Caller

@@ -13,7 +13,7 @@ from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.trace.values import Outcome
 from scheduler.records import store
-from scheduler.records.networks import Direction, Protection, RuleRecord
+from scheduler.records.network.networks import Direction, Protection, RuleRecord
 from scheduler.requests import networks, ports, routers
 from scheduler.requests import security_groups as groups
 from scheduler.requests.routers import AddPortForwarding

@@ -27,7 +27,7 @@ from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.machines import ClusterSite
 from ringstead.settings.cluster_key import load_cluster_key
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import CALL_BYTES_MAX
+from scheduler.formats.installer_protocol import CALL_BYTES_MAX
 from scheduler.metal.image.manifest import OPTIONS_BYTES
 from scheduler.records.types import ImageRecord, ImageState
 from tests.nodes.site import QUICK, Host, Site, open_site, tokens_in, until

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from scheduler.parser_pool import open_parser_pool
+from scheduler.parsing.parser_pool import open_parser_pool
 from tests.request_limits.stopwatch import Stopwatch, running_stopwatch
 
 

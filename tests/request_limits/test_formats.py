@@ -20,10 +20,10 @@ from ringstead.api.core.json_bodies import VALUES_MAX
 from ringstead.api.core.patterns import matching_globs, matching_texts
 from ringstead.api.image.filters import FILTERS_MAX
 from ringstead.api.network.lists import SUBSTRINGS_MAX
-from scheduler import installer_protocol
 from scheduler.alarms.filters import CHARACTERS_MAX, parse_filter, passing
 from scheduler.errors import ServiceError
 from scheduler.first_boot import user_data
+from scheduler.formats import installer_protocol
 from scheduler.managed_databases import guest
 from scheduler.managed_databases.guest_protocol import ReadLog
 from scheduler.networks.operations import subnets

@@ -23,7 +23,7 @@ from ringstead.api.core.rights import may
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.labels import Labels
-from scheduler.records.backups import BackupRecord
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests.base import Request
 from scheduler.requests.guests import SetKeyPair
 from scheduler.requests.network_batches import CreatePorts

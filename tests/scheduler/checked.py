@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from ringstead.api.core.rights import may
+from scheduler.answers.pools import ExerciseProgress
 from scheduler.claims.sql import SqlClaims
 from scheduler.drivers.checks import Finding, Status
 from scheduler.exercise import steps
@@ -24,7 +25,6 @@ from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.requests import images
-from scheduler.requests.answers.pools import ExerciseProgress
 from scheduler.requests.base import Request
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 from scheduler.service.service import Caller, CloudService

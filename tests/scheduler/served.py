@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+from scheduler.answers.servers import ServerDetails
 from scheduler.claims.sql import SqlClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.observed.repair import compare
@@ -26,7 +27,6 @@ from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 from scheduler.requests import images, servers
-from scheduler.requests.answers.servers import ServerDetails
 from scheduler.requests.base import Request
 from scheduler.requests.tasks import ListTasks
 from scheduler.service.service import Caller, CloudService

@@ -30,9 +30,9 @@ from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.pools.chooser import RingChooser, TrackedClaims
 from scheduler.pools.links import PoolLink, Pools
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, ServerRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests import backups, images, servers, volumes
 from scheduler.requests.base import Request
 from scheduler.service.service import Caller, CloudService, May

@@ -10,11 +10,11 @@ from typing import Any
 
 import trio
 
+from scheduler.answers.storage import VolumeDetails
 from scheduler.drivers.hypervisor import NetworkFacts
 from scheduler.drivers.traits import Traits
 from scheduler.records import store
 from scheduler.records.types import PoolRecord
-from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.volumes import CreateVolume, ShowVolume
 from scheduler.testing.pool_memory import MemoryPool
 from tests.scheduler.lifecycle.world import GIB, World

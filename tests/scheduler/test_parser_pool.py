@@ -11,7 +11,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from scheduler.errors import ErrorKind, QuotaExceeded, ServiceError
-from scheduler.parser_pool import IDLE_S, FairTurns, open_parser_pool, run_parser
+from scheduler.parsing.parser_pool import IDLE_S, FairTurns, open_parser_pool, run_parser
 
 
 async def run(function, *arguments, project="ann", **limits):

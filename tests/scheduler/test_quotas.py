@@ -8,12 +8,12 @@ from contextlib import suppress
 import pytest
 from sqlalchemy import Engine
 
-from scheduler import quotas
 from scheduler.errors import ErrorKind, QuotaExceeded, SchedulerError
 from scheduler.records import store
-from scheduler.records.networks import NetworkQuotaRecord, SecurityGroupRecord
-from scheduler.records.quota_table import COUNTED
+from scheduler.records.network.networks import NetworkQuotaRecord, SecurityGroupRecord
+from scheduler.records.quotas.quota_table import COUNTED
 from scheduler.service.errors import explain
+from scheduler.transactions import quotas
 from tests.scheduler.records.conftest import engine as engine
 
 

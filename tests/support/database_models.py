@@ -19,7 +19,7 @@ from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases import guest_protocol
 from scheduler.managed_databases.guest_protocol import Backup, Hole, Job, Phase, Status, piece_path
 from scheduler.managed_databases.repositories import AccessKey
-from scheduler.records.databases import RepositoryDescription
+from scheduler.records.applications.databases import RepositoryDescription
 from scheduler.testing.hypervisor_memory import MemoryHypervisor, no_fault
 from scheduler.testing.networking_memory import MemoryNetworking
 from scheduler.testing.pool_memory import MemoryPool

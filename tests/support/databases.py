@@ -18,6 +18,7 @@ from unittest.mock import patch
 import trio
 
 from ringstead.api.core.rights import may
+from scheduler.answers.databases import DatabaseDetails
 from scheduler.claims.sql import SqlClaims
 from scheduler.drivers.traits import Traits
 from scheduler.errors import ErrorKind, ServiceError
@@ -26,12 +27,11 @@ from scheduler.managed_databases.guest_protocol import ENGINE_PROPERTY, VERSION_
 from scheduler.managed_databases.image.features import NO_FEATURES, Features
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.networks import Protection
-from scheduler.records.pool_notes import write_note
+from scheduler.records.infrastructure.pool_notes import write_note
+from scheduler.records.network.networks import Protection
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.requests import databases, images, networks, routers
-from scheduler.requests.answers.databases import DatabaseDetails
 from scheduler.requests.base import Request
 from scheduler.service.network import routers as router_handlers
 from scheduler.service.service import Caller

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import trustme
 
-from scheduler import installer_protocol as protocol
-from scheduler.installer_protocol import Call, Download, Order, Reply
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Call, Download, Order, Reply
 from scheduler.metal.image.manifest import Manifest
 from scheduler.metal.installer.cluster import Cluster
 

@@ -16,7 +16,7 @@ from ringstead.services.controller.buckets.client import Apis
 from ringstead.services.controller.buckets.service import StoreBuckets
 from ringstead.services.controller.repositories.service import StoreRepositories
 from scheduler.managed_databases.repositories import bucket_of
-from scheduler.records.databases import RepositoryDescription, RepositoryRecord
+from scheduler.records.applications.databases import RepositoryDescription, RepositoryRecord
 from storage_node.timestamp import wall_clock_us
 from tests.proxy.s3.client import S3Client, S3World, s3_world
 from tests.proxy.s3.steps import unpaced

@@ -19,11 +19,11 @@ from typing import Any
 import trio
 
 from ringstead.api.core.rights import may
+from scheduler.answers.stacks import StackResource, StackSummary
 from scheduler.records import store
-from scheduler.records.stack_source import StackSource
-from scheduler.records.stacks import StackRecord
+from scheduler.records.applications.stack_source import StackSource
+from scheduler.records.applications.stacks import StackRecord
 from scheduler.requests import stacks
-from scheduler.requests.answers.stacks import StackResource, StackSummary
 from scheduler.requests.base import Request
 from scheduler.service.service import Caller, CloudService
 from tests.support.model_hosts import model_cloud, model_hosts

@@ -28,7 +28,7 @@ from proxy.store.bucket_settings.settings import POLICY, PUBLIC_ACCESS_BLOCK, Co
 from proxy.store.data_format import has_format_3
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.store import ObjectStore
-from ring.text import NotText, text_of
+from ringstead_common.text import NotText, text_of
 
 
 class Policies:

@@ -19,7 +19,7 @@ from datetime import datetime
 
 from proxy.s3.errors import S3Error
 from proxy.s3.settings import UPLOAD_SIZE_BYTES_MAX
-from ring.text import BadJson, json_document
+from ringstead_common.text import BadJson, json_document
 
 _UNSIGNED = frozenset(("awsaccesskeyid", "signature", "file", "policy", "x-amz-signature", "submit"))
 """Fields that need no condition."""

@@ -18,7 +18,7 @@ from proxy.store.bucket_settings.lifecycle_transitions import ARCHIVES
 from proxy.store.model import NoSuchPolicy, PolicyRefused, Unavailable
 from proxy.store.policies.policy import STANDARD as STANDARD
 from proxy.store.policies.policy import StoragePolicy, pack_policy, unpack_policy
-from ring.messages import short
+from ringstead_common.messages import short
 
 BUILT_IN: Final = "default"
 """The name of the built-in policy, the ring's own replicas, also where another policy is the cluster's default."""

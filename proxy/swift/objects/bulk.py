@@ -40,7 +40,7 @@ from proxy.swift.summaries import (
     summary_headers,
     with_white_space,
 )
-from ring.text import plain_utf8
+from ringstead_common.text import plain_utf8
 
 __getattr__ = renamed_in(__name__)
 

@@ -31,7 +31,7 @@ from proxy.store.reads.dynamic_large import DLO
 from proxy.swift.errors import SwiftError
 from proxy.swift.settings import SwiftSettings
 from proxy.swift.times import iso_time
-from ring.text import BadJson, json_document
+from ringstead_common.text import BadJson, json_document
 
 INLINE_PER_SEGMENT_MAX = 5
 """A manifest can have this many times as many inline segments as it can have others."""

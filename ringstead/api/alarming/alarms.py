@@ -7,19 +7,19 @@ from typing import Final
 
 from starlette.responses import Response
 
-from ring.messages import short
 from ringstead.api.alarming.queries import body_query, filter_of, ordered, own_project, paged, url_terms
 from ringstead.api.core.call import Call, Json, json_response, time_us
 from ringstead.api.core.cloud import references, searched_project
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from ringstead_common.messages import short
 from scheduler.alarms.filters import passing
 from scheduler.alarms.settings import RULES, SETTINGS, settings_of
+from scheduler.answers.alarms import AlarmDetails
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.records.alarms import ACTION_LISTS, AlarmHistoryRecord, AlarmRecord
+from scheduler.records.applications.alarms import ACTION_LISTS, AlarmHistoryRecord, AlarmRecord
 from scheduler.requests.alarms import CreateAlarm, DeleteAlarm, ListAlarmHistory, ListAlarms, UpdateAlarm
-from scheduler.requests.answers.alarms import AlarmDetails
 from scheduler.transactions.display_names import displayed
 
 FOUND_ENTRIES_MAX: Final = 10_000

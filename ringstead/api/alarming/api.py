@@ -14,9 +14,9 @@ from ringstead.api.core.discovery import routes_beside
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Api, Routes, Rule
 from scheduler.alarms.resources import FIELDS
-from scheduler.records.quota_table import COUNTED
+from scheduler.answers.projects import NetworkQuota
+from scheduler.records.quotas.quota_table import COUNTED
 from scheduler.requests.alarms import SearchServers
-from scheduler.requests.answers.projects import NetworkQuota
 from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
 
 routes = Routes()

@@ -14,14 +14,14 @@ from typing import Any
 import orjson
 from starlette.responses import Response
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import SORT_KEYS_MAX
+from ringstead_common.messages import short
 from scheduler.alarms.event_types import parse_time
 from scheduler.alarms.filters import CHARACTERS_MAX, Filter, parse_filter
-from scheduler.records.alarms import SEVERITIES
+from scheduler.records.applications.alarms import SEVERITIES
 
 Term = tuple[str, str, str]
 """A field, a comparison and a value."""

@@ -11,8 +11,8 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network.lists import selected
+from scheduler.answers.projects import NetworkQuota
 from scheduler.networks.balancers.rules import PROVIDERS
-from scheduler.requests.answers.projects import NetworkQuota
 from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
 
 MINOR_VERSION: Final = 13

@@ -13,6 +13,18 @@ from typing import Any, Final, cast
 
 from ringstead.api.core.fields import Fields
 from ringstead.api.network.collection import given_text
+from scheduler.answers.neutron import OWNER
+from scheduler.answers.octavia import (
+    BALANCER_FIXED,
+    COMMON,
+    LISTENER,
+    LISTENER_FIXED,
+    MEMBER,
+    MONITOR,
+    POOL,
+    POOL_FIXED,
+    Table,
+)
 from scheduler.networks.balancers.wanted import (
     ListenerSettings,
     MemberSettings,
@@ -24,19 +36,7 @@ from scheduler.networks.balancers.wanted import (
     PoolSettings,
     Settings,
 )
-from scheduler.records.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
-from scheduler.requests.answers.neutron import OWNER
-from scheduler.requests.answers.octavia import (
-    BALANCER_FIXED,
-    COMMON,
-    LISTENER,
-    LISTENER_FIXED,
-    MEMBER,
-    MONITOR,
-    POOL,
-    POOL_FIXED,
-    Table,
-)
+from scheduler.records.network.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
 
 
 def _headers(body: Fields, name: str) -> tuple[str, ...]:

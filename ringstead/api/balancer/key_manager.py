@@ -17,10 +17,10 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.network.collection import scope
+from scheduler.answers.networks import SecretContainer, StackSecret
+from scheduler.answers.octavia import time_text
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.records.balancers import CertificateRecord
-from scheduler.requests.answers.networks import SecretContainer, StackSecret
-from scheduler.requests.answers.octavia import time_text
+from scheduler.records.network.balancers import CertificateRecord
 from scheduler.requests.certificates import (
     CreateCertificate,
     DeleteCertificate,

@@ -20,13 +20,13 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.collection import owner_of, scope
 from ringstead.api.network.lists import neutron_listing, selected
+from scheduler.answers import octavia as views
+from scheduler.answers.networks import BalancerDetails
+from scheduler.answers.neutron import OWNER
 from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.balancers.wanted import Vip
-from scheduler.records.balancers import BalancerRecord, Common, ListenerRecord, MemberRecord
+from scheduler.records.network.balancers import BalancerRecord, Common, ListenerRecord, MemberRecord
 from scheduler.requests import balancers
-from scheduler.requests.answers import octavia as views
-from scheduler.requests.answers.networks import BalancerDetails
-from scheduler.requests.answers.neutron import OWNER
 from scheduler.requests.base import Request as Operation
 
 R = TypeVar("R", bound=Common)

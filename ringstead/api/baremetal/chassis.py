@@ -12,7 +12,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.records.machines import ChassisRecord
+from scheduler.records.infrastructure.machines import ChassisRecord
 from scheduler.requests.machine_parts import CreateChassis, DeleteChassis, EditChassis, ListChassis
 
 routes = Routes("/v1/chassis")

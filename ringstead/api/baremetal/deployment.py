@@ -26,7 +26,7 @@ from scheduler.images.receive import algorithm_of
 from scheduler.lifecycle.images.image_catalog import ImageSettings
 from scheduler.metal.config_drive import DRIVE_BYTES_MAX
 from scheduler.pools.links import UUID
-from scheduler.records.machines import MachineRecord
+from scheduler.records.infrastructure.machines import MachineRecord
 from scheduler.records.types import ImageState, Transfer
 from scheduler.requests.images import DeleteImage, ImportImage, ListImages, QueueImage, ShowImage
 from scheduler.requests.machines import DeployMachine

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.baremetal.forms import links
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.records.machines import DRIVERS, FAKE_DRIVER, MANUAL_DRIVER
+from ringstead_common.messages import short
+from scheduler.records.infrastructure.machines import DRIVERS, FAKE_DRIVER, MANUAL_DRIVER
 from scheduler.service.machine.driver_info import KEYS
 
 routes = Routes("/v1/drivers")

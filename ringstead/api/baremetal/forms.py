@@ -12,12 +12,12 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from ring.messages import short
 from ringstead.api.baremetal.patches import changed_by, check_depth
 from ringstead.api.core.call import Call, Json, json_response, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import ordered, page
+from ringstead_common.messages import short
 from scheduler.pools.links import UUID
 
 Read = Callable[[Fields, str], Any]

@@ -13,7 +13,7 @@ from ringstead.api.baremetal.nodes import find_complete_node, find_node, set_fie
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.records.machines import FAKE_DRIVER, MANUAL_DRIVER
+from scheduler.records.infrastructure.machines import FAKE_DRIVER, MANUAL_DRIVER
 from scheduler.requests.machines import PowerMachine, SetBootDevice, ShowBootDevice
 
 routes = Routes()

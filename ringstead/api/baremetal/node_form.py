@@ -21,9 +21,9 @@ from ringstead.api.baremetal.forms import (
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
-from scheduler.installer_protocol import Inventory
-from scheduler.records.machines import MachineState
-from scheduler.requests.answers.machines import MachineDetails
+from scheduler.answers.machines import MachineDetails
+from scheduler.formats.installer_protocol import Inventory
+from scheduler.records.infrastructure.machines import MachineState
 from scheduler.service.machine.entries import entry_of
 
 NODE: Final = "/v1/nodes/{machine}"

@@ -14,7 +14,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.requests.answers.machines import MachineDetails
+from scheduler.answers.machines import MachineDetails
 from scheduler.requests.machine_parts import CreateMachineEntry, EditMachineEntry
 from scheduler.requests.machines import DeleteMachine, ListMachines, ShowMachine
 from scheduler.service.machine import driver_info

@@ -16,7 +16,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.networks.addresses import parse_mac
-from scheduler.records.machines import MachinePortRecord
+from scheduler.records.infrastructure.machines import MachinePortRecord
 from scheduler.requests.machine_parts import (
     AttachMachineVif,
     CreateMachinePort,

@@ -22,9 +22,9 @@ from ringstead.api.core.cloud import references
 from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.answers.machines import MachineDetails
 from scheduler.errors import RequestError
-from scheduler.records.machines import FAKE_DRIVER, MachineState
-from scheduler.requests.answers.machines import MachineDetails
+from scheduler.records.infrastructure.machines import FAKE_DRIVER, MachineState
 from scheduler.requests.machine_parts import DetachMachineVif
 from scheduler.requests.machines import (
     AbortMachine,

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from ring.messages import short
 from ringstead.api.compute import placing
 from ringstead.api.compute.creation import DISK_CONFIG, flavor_reference, server_notes
 from ringstead.api.compute.passwords import password_field, wanted_password
@@ -24,6 +23,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.records.types import (

@@ -12,8 +12,8 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.answers.hosts import AggregateDetails
 from scheduler.lifecycle.servers.labels import Labels
-from scheduler.requests.answers.hosts import AggregateDetails
 from scheduler.requests.hosts import CreateAggregate, DeleteAggregate, ListAggregates, SetAggregate
 
 _ZONE: Final = "availability_zone"

@@ -11,7 +11,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.requests.answers.servers import GroupDetails
+from scheduler.answers.servers import GroupDetails
 from scheduler.requests.servers import CreateGroup, DeleteGroup, ListGroups
 from scheduler.transactions.display_names import displayed
 

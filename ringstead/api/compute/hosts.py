@@ -7,7 +7,6 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.compute.versions import PREFIX, at_least, since
 from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.cloud import (
@@ -19,9 +18,10 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
+from ringstead_common.messages import short
+from scheduler.answers.hosts import HostDetails
+from scheduler.answers.storage import StorageDetails
 from scheduler.lifecycle.servers.summaries import ServerSummary
-from scheduler.requests.answers.hosts import HostDetails
-from scheduler.requests.answers.storage import StorageDetails
 from scheduler.requests.hosts import DisableHost, EnableHost, ForceHostDown, ListHosts
 from scheduler.requests.servers import SummarizeServers
 from scheduler.requests.storage import ListStorage

@@ -14,8 +14,8 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.first_boot import certificates, keys
-from scheduler.parser_pool import run_parser
-from scheduler.records.first_boot import KeyPairRecord
+from scheduler.parsing.parser_pool import run_parser
+from scheduler.records.compute.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
 
 routes = Routes(f"{PREFIX}/os-keypairs")

@@ -8,7 +8,6 @@ from __future__ import annotations
 import uuid
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.compute.filters import period
 from ringstead.api.compute.servers import find_server
 from ringstead.api.compute.versions import PREFIX, at_least, links, offered, since
@@ -16,6 +15,7 @@ from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
+from ringstead_common.messages import short
 from scheduler.lifecycle.servers.migrations import MigrationKind, Phase, ServerMigration
 from scheduler.records.types import TaskState
 from scheduler.requests.servers import AbortMigration, ListMigrations

@@ -10,7 +10,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered
 from ringstead.api.core.routes import Api, Routes, Rule
-from scheduler.requests.answers.hosts import HostDetails
+from scheduler.answers.hosts import HostDetails
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.storage import ListStorage
 from storage_node.http_phrases import phrase_of

@@ -13,15 +13,15 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from proxy.identity.users import User
-from ring.messages import short
-from ring.text import BadJson, NotText, json_document, plain_utf8, text_of
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.json_bodies import check_value_count
 from ringstead.api.core.rights import caller_of, is_admin
 from ringstead.api.forwarding import NO_CONTROLLER
-from scheduler.public_names import time_z as time_z
+from ringstead_common.messages import short
+from ringstead_common.text import BadJson, NotText, json_document, plain_utf8, text_of
+from scheduler.formats.public_names import time_z as time_z
 from scheduler.requests.base import Request as Operation
 from scheduler.service.service import Caller
 

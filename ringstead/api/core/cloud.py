@@ -13,11 +13,11 @@ from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.answers.hosts import HostDetails
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.formats.public_names import zone_label as zone_label
 from scheduler.lifecycle.servers.labels import Labels
-from scheduler.public_names import zone_label as zone_label
 from scheduler.records.types import TaskState
-from scheduler.requests.answers.hosts import HostDetails
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.tasks import WaitForTask

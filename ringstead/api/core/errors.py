@@ -21,7 +21,7 @@ from proxy.identity.users import (
     UnknownUser,
 )
 from proxy.store.model import Unavailable
-from ring.messages import short_message
+from ringstead_common.messages import short_message
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.service.errors import explain
 from storage_node.http_phrases import phrase_of

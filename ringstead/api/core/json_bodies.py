@@ -14,9 +14,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ring.text import plain_utf8
 from ringstead.api.core.errors import ApiError
-from scheduler.parser_pool import run_linear_parser
+from ringstead_common.text import plain_utf8
+from scheduler.parsing.parser_pool import run_linear_parser
 
 VALUES_MAX: Final = 30_000
 """The items of all lists and objects in a body. A load balancer with 5,000 members has 15,000 or more."""

@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from ringstead.api.core.fields import Fields
-from scheduler.parser_pool import run_parser
+from scheduler.parsing.parser_pool import run_parser
 from scheduler.stacks.hot.errors import TooLarge
 from scheduler.stacks.hot.limits import MIB, Meter
 from scheduler.stacks.hot.patterns import Pattern

@@ -18,8 +18,8 @@ from proxy.access import authorization
 from proxy.access.actions import Action
 from proxy.identity.users import User
 from proxy.store.bucket_settings.settings import ContainerSettings
-from scheduler.records.declaration import Owner
 from scheduler.records.kinds import BY_NAME
+from scheduler.records.mapping.declaration import Owner
 from scheduler.requests.base import Resource
 from scheduler.service.service import Caller
 

@@ -8,7 +8,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.database.datastores import id_of
 from ringstead.api.database.forms import INSTANCE, find_instance, paged, time_of
-from scheduler.records.databases import DatabaseBackupRecord
+from scheduler.records.applications.databases import DatabaseBackupRecord
 from scheduler.requests.databases import CreateDatabaseBackup, DeleteDatabaseBackup, ListDatabaseBackups
 from scheduler.transactions.display_names import displayed
 

@@ -15,7 +15,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.database.datastores import id_of, wanted_datastore
 from ringstead.api.database.forms import INSTANCE, find_instance, paged, time_of
 from ringstead.api.database.instances import await_settled
-from scheduler.requests.answers.databases import ConfigurationDetails, Datastore
+from scheduler.answers.databases import ConfigurationDetails, Datastore
 from scheduler.requests.databases import (
     CreateDatabaseConfiguration,
     DeleteDatabaseConfiguration,

@@ -11,7 +11,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.database.forms import INSTANCE, find_instance, paged
-from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase, NewUser
+from scheduler.answers.databases import DatabaseUser, LogicalDatabase, NewUser
 from scheduler.requests.database_contents import (
     AddDatabaseUsers,
     AddLogicalDatabases,

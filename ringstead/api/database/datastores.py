@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import uuid
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import gibibytes
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.database.forms import links
+from ringstead_common.messages import short
+from scheduler.answers.databases import Datastore
 from scheduler.records.types import FlavorRecord
-from scheduler.requests.answers.databases import Datastore
 from scheduler.requests.databases import ListDatastores
 from scheduler.requests.images import ListFlavors
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.cloud import searched_project
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
-from scheduler.requests.answers.databases import DatabaseDetails
+from ringstead_common.messages import short
+from scheduler.answers.databases import DatabaseDetails
 from scheduler.requests.databases import ListDatabases
 
 INSTANCE: Final = "/instances/{instance}"

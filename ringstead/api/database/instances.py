@@ -19,11 +19,11 @@ from ringstead.api.database.contents import new_databases, new_users
 from ringstead.api.database.datastores import versions_of, wanted_datastore
 from ringstead.api.database.forms import INSTANCE, find_instance, links, paged, time_of
 from ringstead.api.volume.storage import find_type, stored_type
+from scheduler.answers.databases import DatabaseDetails
 from scheduler.errors import ServiceError
+from scheduler.formats.public_names import DEFAULT_TYPE
 from scheduler.managed_databases.guest_protocol import Phase
-from scheduler.public_names import DEFAULT_TYPE
-from scheduler.records.databases import DatabaseRecord, DatabaseState
-from scheduler.requests.answers.databases import DatabaseDetails
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
 from scheduler.requests.databases import (
     CreateDatabase,
     DeleteDatabase,

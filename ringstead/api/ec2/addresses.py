@@ -12,10 +12,10 @@ from ringstead.api.ec2.instances import INSTANCES
 from ringstead.api.ec2.interfaces import INTERFACES, association_id
 from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
+from scheduler.answers.networks import FloatingIpDetails
 from scheduler.networks.operations.notes import Notes
-from scheduler.records.networks import FloatingIpRecord
+from scheduler.records.network.networks import FloatingIpRecord
 from scheduler.requests import routers
-from scheduler.requests.answers.networks import FloatingIpDetails
 from scheduler.requests.networks import ListNetworks
 
 actions = Actions()

@@ -37,7 +37,7 @@ from ringstead.api.ec2 import (
 from ringstead.api.ec2.protocol import NAMESPACE, Action, parse_parameters, render
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks.errors import Unenforceable
-from scheduler.parser_pool import run_linear_parser
+from scheduler.parsing.parser_pool import run_linear_parser
 from scheduler.records.store import NameTaken
 from scheduler.transactions.operations import InUse
 

@@ -13,12 +13,12 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
+from scheduler.answers.networks import NetworkDetails
 from scheduler.drivers.traits import Traits
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.servers.server_networks import usual_networks
-from scheduler.records.networks import NetworkRecord, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, SubnetRecord
 from scheduler.records.types import ImageRecord, ImageState, Visibility
-from scheduler.requests.answers.networks import NetworkDetails
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.images import DeleteImage, ListFlavors, ListImages
 from scheduler.requests.networks import ListNetworks, ListSubnets

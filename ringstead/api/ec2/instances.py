@@ -21,10 +21,10 @@ from ringstead.api.ec2.protocol import DONE, Actions, refuse_changes
 from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Kind, ec2_id, page, tag_set, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.volume.volumes import device_path
+from scheduler.answers.servers import ServerDetails
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.records.types import ServerState, VolumeRecord
-from scheduler.requests.answers.servers import ServerDetails
 from scheduler.requests.guests import ShowConsoleLog, ShowUserData
 from scheduler.requests.images import CaptureImage
 from scheduler.requests.projects import ShowUsage

@@ -12,8 +12,8 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions, refuse_changes
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
 from ringstead.api.ec2.security_groups import GROUPS
-from scheduler.records.networks import FloatingIpRecord
-from scheduler.requests.answers.networks import PortDetails
+from scheduler.answers.networks import PortDetails
+from scheduler.records.network.networks import FloatingIpRecord
 from scheduler.requests.ports import ListPorts, UpdatePort
 from scheduler.requests.routers import ListFloatingIps
 

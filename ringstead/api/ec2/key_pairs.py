@@ -11,8 +11,8 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import Kind, ec2_id, tag_set, wanted_tags
 from scheduler.first_boot.keys import generate, public_keys
-from scheduler.parser_pool import run_parser
-from scheduler.records.first_boot import KeyPairRecord
+from scheduler.parsing.parser_pool import run_parser
+from scheduler.records.compute.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs
 
 KEY_CHARS_MAX: Final = 32 * 1024

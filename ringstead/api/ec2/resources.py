@@ -17,7 +17,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.patterns import matching_globs
 from ringstead.api.ec2.protocol import as_text
-from scheduler.public_names import ec2_id as ec2_id
+from scheduler.formats.public_names import ec2_id as ec2_id
 
 R = TypeVar("R")
 LISTING: Final = "Filter MaxResults NextToken"

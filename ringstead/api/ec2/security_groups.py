@@ -13,10 +13,10 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.catalog import VPCS
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
+from scheduler.answers.networks import SecurityGroupDetails
 from scheduler.networks.operations.notes import Notes
 from scheduler.networks.rules import ALL_PORTS, NewRule, has_ports, is_icmp, meaning, new_rule, protocol_number
-from scheduler.records.networks import Direction, RuleRecord
-from scheduler.requests.answers.networks import SecurityGroupDetails
+from scheduler.records.network.networks import Direction, RuleRecord
 from scheduler.requests.security_groups import (
     AddRules,
     AnnotateRule,

@@ -25,7 +25,7 @@ from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.networks.operations.notes import Notes
-from scheduler.records.networks import NetworkRecord, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, SubnetRecord
 from scheduler.records.types import ImageRecord, VolumeRecord
 from scheduler.requests.base import Request
 from scheduler.requests.guests import SetKeyPair

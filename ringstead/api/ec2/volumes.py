@@ -13,13 +13,13 @@ from ringstead.api.ec2.instances import INSTANCES, attachment, device_name, root
 from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Kind, ec2_id, repeatable_id, tag_set, wanted_tags
 from ringstead.api.volume.storage import find_type, stored_type
+from scheduler.answers.storage import VolumeDetails
 from scheduler.drivers.replication import RING
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 from scheduler.requests import volumes
-from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.servers import SummarizeServers
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.storage import SnapshotData

@@ -15,11 +15,11 @@ from proxy.identity.registry import Registry
 from proxy.identity.scopes import Login
 from proxy.identity.users import UserRecord
 from proxy.store.data_format import has_format_4
-from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import filtered, ordered, page
+from ringstead_common.messages import short
 
 __getattr__ = renamed_in(__name__)
 T = TypeVar("T")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from proxy.identity.identity import Identity
-from ring.text import text_of
 from ringstead.errors import ConfigError
 from ringstead.settings.config import ApiConfig
+from ringstead_common.text import text_of
 
 if TYPE_CHECKING:
     from proxy.identity.ldap import LdapUsers

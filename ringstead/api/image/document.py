@@ -10,10 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
+from ringstead_common.messages import short
 from scheduler.lifecycle.images.image_catalog import VALUE_CHARACTERS_MAX, ImageSettings
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Sharing, Transfer, Visibility
 from scheduler.transactions.display_names import displayed

@@ -8,7 +8,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.project_grants import grant_to_project
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.images import image_of
-from scheduler.requests.answers.images import ImageMember
+from scheduler.answers.images import ImageMember
 from scheduler.requests.images import AddImageMember, ListImageMembers, RemoveImageMember, SetImageMember
 from scheduler.service.image.image_members import STATUSES
 

@@ -17,8 +17,8 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.lists import neutron_listing, selected
+from scheduler.answers.neutron import OWNER, VIP_PREFIX
 from scheduler.networks.operations.notes import Notes
-from scheduler.requests.answers.neutron import OWNER, VIP_PREFIX
 from scheduler.requests.base import Keys
 from scheduler.requests.base import Request as Operation
 

@@ -20,8 +20,8 @@ from ringstead.api.network.collection import (
 )
 from ringstead.api.network.ports import PORTS
 from ringstead.api.network.waiting import in_turn
+from scheduler.answers.neutron import OWNER, floating_ip_view
 from scheduler.requests import routers
-from scheduler.requests.answers.neutron import OWNER, floating_ip_view
 
 _PORT_DETAILS: Final = ("name", "network_id", "mac_address", "admin_state_up", "status", "device_id", "device_owner")
 _KEYS: Final = {

@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
+from ringstead_common.messages import short
 
 SUBSTRINGS_MAX: Final = 16
 """Each is searched for in every address."""

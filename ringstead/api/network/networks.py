@@ -22,11 +22,11 @@ from ringstead.api.network.collection import (
 )
 from ringstead.api.network.released import released_status
 from ringstead.api.network.waiting import finish
+from scheduler.answers.networks import NetworkDetails
+from scheduler.answers.neutron import EXTERNAL, OWNER, PHYSICAL, SEGMENT, TYPE, network_view
 from scheduler.networks.operations.subnets import NewNetwork
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.requests import networks
-from scheduler.requests.answers.networks import NetworkDetails
-from scheduler.requests.answers.neutron import EXTERNAL, OWNER, PHYSICAL, SEGMENT, TYPE, network_view
 from scheduler.requests.network_batches import CreateNetworks
 
 

@@ -11,8 +11,8 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.collection import key_of
 from ringstead.api.network.floating_ips import FLOATING_IPS
 from ringstead.api.network.lists import neutron_listing, selected
+from scheduler.answers.neutron import OWNER
 from scheduler.networks.operations.port_forwarding import Forwarding
-from scheduler.requests.answers.neutron import OWNER
 from scheduler.requests.routers import AddPortForwarding, RemovePortForwarding
 
 _SIDES = ("external", "internal")

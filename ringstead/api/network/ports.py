@@ -21,17 +21,17 @@ from ringstead.api.network.collection import (
     update_notes,
 )
 from ringstead.api.network.released import released_status
-from scheduler.drivers.traits import Traits
-from scheduler.networks.operations.port_security import WantedPair
-from scheduler.networks.ports import ADDRESSES_MAX, WantedAddress
-from scheduler.requests import ports
-from scheduler.requests.answers.networks import PortDetails
-from scheduler.requests.answers.neutron import (
+from scheduler.answers.networks import PortDetails
+from scheduler.answers.neutron import (
     OWNER,
     PORT_FIXED,
     has_addresses,
     port_view,
 )
+from scheduler.drivers.traits import Traits
+from scheduler.networks.operations.port_security import WantedPair
+from scheduler.networks.ports import ADDRESSES_MAX, WantedAddress
+from scheduler.requests import ports
 from scheduler.requests.network_batches import CreatePorts
 
 _SETTINGS: Final = (

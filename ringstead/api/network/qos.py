@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import NUMBER_MAX, Fields
@@ -20,11 +19,12 @@ from ringstead.api.network.collection import (
     owner_of,
     update_notes,
 )
-from scheduler.records.networks import Direction
-from scheduler.records.qos import BandwidthLimitRecord
+from ringstead_common.messages import short
+from scheduler.answers.networks import QosPolicyDetails
+from scheduler.answers.neutron import OWNER, common_fields
+from scheduler.records.network.networks import Direction
+from scheduler.records.network.qos import BandwidthLimitRecord
 from scheduler.requests import qos_policies as qos
-from scheduler.requests.answers.networks import QosPolicyDetails
-from scheduler.requests.answers.neutron import OWNER, common_fields
 
 EXTENSIONS: Final = {
     "qos": "QoS policies with bandwidth limits",

@@ -7,8 +7,8 @@ from typing import Final
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.requests.answers.neutron import owned_by
-from scheduler.requests.answers.projects import NetworkQuota
+from scheduler.answers.neutron import owned_by
+from scheduler.answers.projects import NetworkQuota
 from scheduler.requests.projects import ListNetworkQuotas, SetNetworkQuota, ShowNetworkQuota
 
 _KINDS: Final = {

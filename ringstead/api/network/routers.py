@@ -30,9 +30,8 @@ from ringstead.api.network.ports import PORTS, ports_of_router, wanted_addresses
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
-from scheduler.requests import routers
-from scheduler.requests.answers.networks import Gateway
-from scheduler.requests.answers.neutron import (
+from scheduler.answers.networks import Gateway
+from scheduler.answers.neutron import (
     GATEWAY,
     INTERFACE,
     OWNER,
@@ -41,6 +40,7 @@ from scheduler.requests.answers.neutron import (
     owned_by,
     router_view,
 )
+from scheduler.requests import routers
 
 EXTENSIONS: Final = {
     "expose-port-forwarding-in-fip": "Floating IPs list their port forwardings",

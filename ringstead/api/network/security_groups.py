@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -22,15 +21,16 @@ from ringstead.api.network.collection import (
     owner_of,
     update_notes,
 )
+from ringstead_common.messages import short
+from scheduler.answers.neutron import OWNER, group_view, owned_by, rule_view
 from scheduler.drivers.network_plan import ANY
 from scheduler.errors import ServiceError
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule, is_icmp
-from scheduler.records.networks import Direction
+from scheduler.records.network.networks import Direction
 from scheduler.records.store import NameTaken
 from scheduler.requests import security_groups as groups
-from scheduler.requests.answers.neutron import OWNER, group_view, owned_by, rule_view
 from scheduler.requests.network_batches import AddRulesToGroups, CreateSecurityGroups
 
 _VERSIONS: Final = {"ipv4": 4, "ipv6": 6}

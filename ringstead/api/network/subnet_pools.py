@@ -18,10 +18,10 @@ from ringstead.api.network.collection import (
     owner_of,
     update_notes,
 )
+from scheduler.answers.neutron import OWNER, common_fields
 from scheduler.networks.operations.subnet_pools import PoolSettings
-from scheduler.records.networks import SubnetPoolRecord
+from scheduler.records.network.networks import SubnetPoolRecord
 from scheduler.requests import networks
-from scheduler.requests.answers.neutron import OWNER, common_fields
 
 _NUMBERS: Final = ("min_prefixlen", "default_prefixlen", "max_prefixlen", "default_quota")
 _WRITABLE: Final = ("name", "prefixes", "is_default", *_NUMBERS)

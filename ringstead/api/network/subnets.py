@@ -21,10 +21,10 @@ from ringstead.api.network.collection import (
 from ringstead.api.network.networks import NETWORKS
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnet_pools import SUBNET_POOLS
+from scheduler.answers.neutron import EXTERNAL, SUBNET_FIXED, owned_by, subnet_view
 from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.operations.subnets import NewSubnet, SubnetChange, with_ranges
 from scheduler.requests import networks
-from scheduler.requests.answers.neutron import EXTERNAL, SUBNET_FIXED, owned_by, subnet_view
 from scheduler.requests.network_batches import CreateSubnets
 
 _WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp", "host_routes")

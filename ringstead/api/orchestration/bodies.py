@@ -16,8 +16,8 @@ import orjson
 from ringstead.api.core.call import SIGN_IN_BYTES_MAX, Call, Json, parse_body, read_body
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
-from scheduler.parser_pool import run_parser
-from scheduler.records.stack_source import StackSource
+from scheduler.parsing.parser_pool import run_parser
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot.limits import FILES_MAX
 from scheduler.stacks.hot.sizes import size_of
 

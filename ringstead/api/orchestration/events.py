@@ -11,8 +11,8 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.paths import RESOURCE, STACK, find_stack, links, stack_url
 from ringstead.api.orchestration.queries import PAGING, after_marker, is_descending, limited, matching, sorted_by
 from ringstead.api.orchestration.resources import find_resource
-from scheduler.loop_turns import in_turns
-from scheduler.records.stacks import StackEventRecord
+from ringstead_common.loop_turns import in_turns
+from scheduler.records.applications.stacks import StackEventRecord
 from scheduler.requests.stacks import ListStackEvents
 
 _FILTERS: Final = {

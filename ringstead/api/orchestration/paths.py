@@ -16,7 +16,7 @@ from ringstead.api.core.cloud import searched_project
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.bodies import BODY_BYTES_MAX
-from scheduler.requests.answers.stacks import StackSummary
+from scheduler.answers.stacks import StackSummary
 from scheduler.requests.stacks import FindStack
 
 STACK: Final = "/stacks/{stack_name}/{stack}"

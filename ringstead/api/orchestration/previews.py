@@ -10,10 +10,10 @@ from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.paths import STACK, find_stack
 from ringstead.api.orchestration.stacks import shown_stack, wanted_stack, wanted_update
-from scheduler.loop_turns import in_turns
-from scheduler.records.stacks import COMPLETE, INIT
-from scheduler.requests.answers.stack_plans import PlannedResource, StackPlan
-from scheduler.requests.answers.stacks import StackDetails, StackSummary
+from ringstead_common.loop_turns import in_turns
+from scheduler.answers.stack_plans import PlannedResource, StackPlan
+from scheduler.answers.stacks import StackDetails, StackSummary
+from scheduler.records.applications.stacks import COMPLETE, INIT
 from scheduler.requests.stack_plans import PlanStack
 from scheduler.requests.stack_templates import ListResourceTypes
 from scheduler.requests.stacks import ListStackResources

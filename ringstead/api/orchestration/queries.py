@@ -12,8 +12,8 @@ from typing import Final, TypeVar
 
 from ringstead.api.core.call import Call
 from ringstead.api.core.errors import ApiError
-from scheduler.records.stacks import StackEventRecord
-from scheduler.requests.answers.stacks import StackSummary
+from scheduler.answers.stacks import StackSummary
+from scheduler.records.applications.stacks import StackEventRecord
 
 T = TypeVar("T")
 Listed = TypeVar("Listed", StackSummary, StackEventRecord)

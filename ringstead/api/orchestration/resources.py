@@ -9,8 +9,8 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.bodies import signal_body
 from ringstead.api.orchestration.paths import RESOURCE, STACK, find_stack, links, stack_url
 from ringstead.api.orchestration.queries import matching
-from scheduler.loop_turns import in_turns
-from scheduler.requests.answers.stacks import StackResource
+from ringstead_common.loop_turns import in_turns
+from scheduler.answers.stacks import StackResource
 from scheduler.requests.stacks import ListStackResources, MarkStackResource, ShowStackResource, SignalStackResource
 
 _FILTERS: Final = {

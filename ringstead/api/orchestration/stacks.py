@@ -17,10 +17,10 @@ from ringstead.api.identity.forms import require_delegation
 from ringstead.api.orchestration.bodies import SETTINGS, UPDATE_SETTINGS, source_of, stack_body, tags_of
 from ringstead.api.orchestration.paths import STACK, api_url, find_stack, links, stack_url
 from ringstead.api.orchestration.queries import PAGING, after_marker, limited, matching, sorted_by
+from ringstead_common.loop_turns import in_turns
+from scheduler.answers.stacks import StackDetails, StackOutput, StackSummary
 from scheduler.errors import ServiceError
-from scheduler.loop_turns import in_turns
 from scheduler.requests import stacks
-from scheduler.requests.answers.stacks import StackDetails, StackOutput, StackSummary
 from scheduler.requests.base import Request
 from scheduler.stacks.hot.sizes import LEFT_OUT, Room, Size, size_of
 

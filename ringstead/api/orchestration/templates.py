@@ -9,7 +9,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.patterns import matching_texts
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.orchestration.bodies import source_of, stack_body
-from scheduler.requests.answers.stack_templates import ResourceTypeDetails
+from scheduler.answers.stack_templates import ResourceTypeDetails
 from scheduler.requests.stack_templates import ListResourceTypes, ListTemplateVersions, ValidateTemplate
 
 _VERSION: Final = "heat_template_version"

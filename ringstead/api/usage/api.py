@@ -8,8 +8,8 @@ from ringstead.api.core.call import Call, Json, time_us, time_z
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Api, Routes, Rule
 from ringstead.api.usage.report import Period, parse_period, report
+from scheduler.answers.projects import UsageHistory
 from scheduler.claims.history import Span
-from scheduler.requests.answers.projects import UsageHistory
 from scheduler.requests.projects import ShowUsage
 from scheduler.requests.servers import ListServers
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from proxy.metering.counters import HOUR_S, Traffic
 from proxy.metering.ledger import AccountUsage, Ledger
 from proxy.store.names import project_of
-from ring.messages import short
+from ringstead_common.messages import short
 
 
 class Period(NamedTuple):

@@ -7,7 +7,6 @@ from typing import Final
 
 from starlette.responses import Response
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.cloud import GIB, ask_when_idle, finish, gibibytes
 from ringstead.api.core.errors import ApiError, conflict_is_400
@@ -16,6 +15,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import require_version, since
 from ringstead.api.volume.storage import DEFAULT_TYPE
 from ringstead.api.volume.volumes import delete_volume, find_volume, type_name, updated_at
+from ringstead_common.messages import short
 from scheduler.lifecycle.images.image_catalog import image_metadata
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.records.types import Sharing, Visibility, VolumeRecord

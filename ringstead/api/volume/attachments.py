@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import listed_project, references
 from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, listed
 from ringstead.api.volume.volumes import attached_at, find_volume, status_of
+from ringstead_common.messages import short
+from scheduler.answers.storage import VolumeDetails
 from scheduler.records.types import VolumeRecord
-from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.volumes import ListVolumes, ReserveVolume, UnreserveVolume
 from scheduler.tasks.task_data.common import Uses
 

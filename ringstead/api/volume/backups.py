@@ -20,11 +20,11 @@ from ringstead.api.volume.forms import (
     since,
 )
 from ringstead.api.volume.volumes import find_volume
+from scheduler.answers.storage import VolumeBackup
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.pools.links import UUID
-from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.backups import BackupState
-from scheduler.requests.answers.storage import VolumeBackup
+from scheduler.records.volume.backup_notes import BackupNotesRecord
+from scheduler.records.volume.backups import BackupState
 from scheduler.requests.backups import (
     BackUpVolume,
     DeleteBackup,

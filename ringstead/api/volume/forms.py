@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json, Version
 from ringstead.api.core.cloud import (
     PAGING,
@@ -16,6 +15,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import PAGE_ITEMS_MAX, filtered, ordered, page
 from ringstead.api.core.routes import dotted
+from ringstead_common.messages import short
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.volumes.volume_operations import Notes
 

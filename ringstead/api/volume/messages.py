@@ -7,7 +7,7 @@ from ringstead.api.core.cloud import listed_project, searched_project
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, links, listed
-from scheduler.requests.answers.storage import Message
+from scheduler.answers.storage import Message
 from scheduler.requests.volumes import DeleteVolumeMessage, ListVolumeMessages
 
 routes = Routes("/messages")

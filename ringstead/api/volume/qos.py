@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ring.messages import short
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -12,8 +11,9 @@ from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import links
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type
+from ringstead_common.messages import short
 from scheduler.drivers.limits import RATE_MAX
-from scheduler.records.volume_limits import QosSpecRecord
+from scheduler.records.volume.volume_limits import QosSpecRecord
 from scheduler.requests.storage import (
     AssociateQosSpec,
     DeleteQosSpec,

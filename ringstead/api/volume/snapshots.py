@@ -19,12 +19,12 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, NOTES, listed, new_notes, notes_of, reset_or_deletion, since
+from scheduler.answers.storage import VolumeDetails
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records.types import (
     SnapshotRecord,
 )
-from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.resets import ResetVolumeSnapshot
 from scheduler.requests.volumes import DeleteVolumeSnapshot, ListVolumes, SetVolumeSnapshot, ShowVolume, SnapshotVolume
 from scheduler.tasks.task_data.common import Uses

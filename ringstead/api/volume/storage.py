@@ -15,9 +15,9 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import FILTERS, since
+from scheduler.answers.storage import VolumeDetails, VolumeTypeDetails
+from scheduler.formats.public_names import DEFAULT_TYPE as DEFAULT_TYPE
 from scheduler.networks.layout import grouped
-from scheduler.public_names import DEFAULT_TYPE as DEFAULT_TYPE
-from scheduler.requests.answers.storage import VolumeDetails, VolumeTypeDetails
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.storage import ListVolumeTypes
 from scheduler.requests.volumes import ListVolumes

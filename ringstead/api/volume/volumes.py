@@ -37,6 +37,7 @@ from ringstead.api.volume.forms import (
     since,
 )
 from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, service_host, stored_type
+from scheduler.answers.storage import VolumeDetails, VolumeWork
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.images.image_catalog import image_metadata
 from scheduler.lifecycle.servers.labels import Labels
@@ -46,7 +47,6 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
-from scheduler.requests.answers.storage import VolumeDetails, VolumeWork
 from scheduler.requests.tasks import WaitForTask
 from scheduler.requests.volumes import CreateVolume, DeleteVolume, ListVolumes, SetVolume, ShowVolume
 from scheduler.tasks.task_data.storage import VolumeMoveData

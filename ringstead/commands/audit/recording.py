@@ -120,7 +120,7 @@ def _path_option(ctx: click.Context, name: str) -> Path | None:
 
 def _path_setting(file: Path, name: str, default: Path) -> Path | None:
     """One setting, without the slow import of the settings' classes. The command itself reports a bad file."""
-    from ring.text import text_of, toml_document
+    from ringstead_common.text import text_of, toml_document
 
     try:
         return (file.resolve().parent / Path(toml_document(text_of(file.read_bytes())).get(name, default))).resolve()

@@ -18,10 +18,10 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.errors import RingsteadError
 from ringstead.one_machine.hosts.folder import SHARED_INSIDE, HostsFolder
 from ringstead.one_machine.layout import DataDirectory, Shape, is_simulated, load_shape
+from scheduler.answers.pools import PoolDetails
 from scheduler.drivers.replication import COPIES, RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.drivers.table import is_own_nodes
-from scheduler.requests.answers.pools import PoolDetails
 from scheduler.requests.hosts import DisableHost, ListHosts
 from scheduler.requests.pools import ListPools, RemovePool
 from scheduler.requests.storage import AddStorage

@@ -17,7 +17,7 @@ FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
 
 def read_password(what: str, file: Path | None, variable: str, option: str) -> str:
     """From a file, the environment, or a person; never from the command line, which others can see."""
-    from ring.text import plain_utf8
+    from ringstead_common.text import plain_utf8
 
     if file is not None:
         try:

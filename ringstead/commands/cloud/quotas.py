@@ -15,8 +15,8 @@ from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.sizes import LIMIT
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
-from scheduler.records.declaration import Quota
-from scheduler.records.quota_table import CLAIMED, QUOTAS
+from scheduler.records.mapping.declaration import Quota
+from scheduler.records.quotas.quota_table import CLAIMED, QUOTAS
 from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota, ShowQuota
 
 

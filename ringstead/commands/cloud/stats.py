@@ -28,9 +28,9 @@ from scheduler.requests.stats import (
 )
 
 if TYPE_CHECKING:
+    from scheduler.answers.hosts import ResourceStats
     from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
     from scheduler.lifecycle.metrics.history import L, Series
-    from scheduler.requests.answers.hosts import ResourceStats
 
 _FIGURES: Final = ("CPU", "MEMORY", "READ/S", "WRITE/S", "IN/S", "OUT/S")
 _VOLUME_FIGURES: Final = ("READ/S", "WRITE/S")

@@ -9,7 +9,7 @@ import click
 
 from ringstead.errors import UsageError
 from ringstead.settings.figures import parse_moment
-from scheduler.durations import UNITS_S, parse_duration_s
+from ringstead_common.durations import UNITS_S, parse_duration_s
 
 
 def when_text(time_s: float) -> str:

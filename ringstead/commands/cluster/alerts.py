@@ -13,11 +13,11 @@ from urllib.parse import unquote, urlsplit
 
 import click
 
-from ring.messages import short
 from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, file_text, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from ringstead_common.messages import short
 
 if TYPE_CHECKING:
     from proxy.reports.senders import Endpoint

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.cluster.bucket_policies import describe_policy, policy_metadata
 from ringstead.commands.cluster.bucket_replicate import printable
@@ -24,6 +23,7 @@ from ringstead.commands.figures import size_text
 from ringstead.commands.options import F, config_option, data_option, json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.messages import short
 
 if TYPE_CHECKING:
     from proxy.identity.project_buckets import ProjectBucket

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ring.messages import short
 from ringstead.errors import UsageError
+from ringstead_common.messages import short
 
 if TYPE_CHECKING:
     from proxy.store.bucket_settings.settings import ContainerSettings

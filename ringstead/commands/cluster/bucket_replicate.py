@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.cluster.remotes import with_sites
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, duration_text, print_table
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import Base, decimal_size_text, parse_size
+from ringstead_common.messages import short
 
 if TYPE_CHECKING:
     from proxy.sites.service import Sites

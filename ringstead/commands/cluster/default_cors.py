@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.errors import UsageError
+from ringstead_common.messages import short
 
 if TYPE_CHECKING:
     from proxy.store.bucket_settings.cors import Rules

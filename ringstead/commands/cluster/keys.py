@@ -133,7 +133,7 @@ def backup(file: Path, data: Path, config: Path | None) -> None:
 def restore(file: Path, data: Path, config: Path | None) -> None:
     """Add the keys of a backup that the cluster lacks. Others stay as they are."""
     from proxy.store.encryption.keyring import SEALED_BYTES_MAX
-    from ring.text import plain_utf8
+    from ringstead_common.text import plain_utf8
 
     try:
         with file.open("rb") as opened:

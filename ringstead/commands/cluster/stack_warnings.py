@@ -11,7 +11,7 @@ import click
 
 from ringstead.commands.output import safe_text
 from ringstead.commands.running import ask_running, has_cloud
-from scheduler.requests.answers.scaling_stacks import UNCHECKED, ScalingStack, stopped_between, warning_of
+from scheduler.answers.scaling_stacks import UNCHECKED, ScalingStack, stopped_between, warning_of
 
 TIMEOUT_S: Final = 10.0
 """The controller reads each user of a stack from the store."""

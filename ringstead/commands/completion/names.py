@@ -19,7 +19,7 @@ from click.shell_completion import CompletionItem
 from ringstead.commands.options import DATA_VARIABLE, default_data
 from ringstead.commands.running import PROXY, ask_running
 from ringstead.errors import RingsteadError
-from scheduler.public_names import zone_label
+from scheduler.formats.public_names import zone_label
 from scheduler.records import kinds
 
 TIMEOUT_S: Final = 1.0

@@ -29,8 +29,8 @@ from pathlib import Path
 from typing import Any, Final, Literal, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
-from ring.text import NotText, text_of
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.text import NotText, text_of
 
 T = TypeVar("T")
 Style = Literal["path", "host"]

@@ -11,7 +11,6 @@ import click
 import trio
 
 from proxy.store.replicas.cluster import Cluster
-from ring.messages import short
 from ringstead.commands.groups import Group
 from ringstead.commands.node.session import connected, this_node
 from ringstead.commands.options import json_option
@@ -22,6 +21,7 @@ from ringstead.node.record import Member, canonical
 from ringstead.node.registry import Registry
 from ringstead.node.state import Node
 from ringstead.processes.sockets import tcp_address
+from ringstead_common.messages import short
 
 TAKE_S_MAX: Final = 45.0
 

@@ -11,7 +11,6 @@ import click
 
 from proxy.store.data_format import has_format_5
 from proxy.store.replicas.cluster import Cluster
-from ring.text import text_of, toml_document
 from ringstead.commands.access import run_command
 from ringstead.commands.node.interruption import warn_of_restart
 from ringstead.commands.node.joining import bridge_option, parse_assignment, say_note
@@ -27,6 +26,7 @@ from ringstead.node.state import Node
 from ringstead.processes.controller_news import host_notes
 from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config_file import literal
+from ringstead_common.text import text_of, toml_document
 from scheduler.drivers.cpus import COMMON
 
 

@@ -16,7 +16,6 @@ import click
 
 from proxy.store.storage_classes.policy_table import PolicyTable
 from ring.device_classes import class_text
-from ring.text import plain_utf8, toml_document
 from ring.topology import ZONE_MAX
 from ringstead.commands.access import run_command
 from ringstead.commands.cluster.replacing import warn_of_replacements
@@ -44,6 +43,7 @@ from ringstead.node.tokens import Token
 from ringstead.one_machine.layout import PART_POWER, DataDirectory
 from ringstead.processes.findings import printable
 from ringstead.rings.policy_advice import suggestion
+from ringstead_common.text import plain_utf8, toml_document
 
 F = TypeVar("F", bound=Callable[..., Any])
 _PATH: Final = click.Path(path_type=Path, resolve_path=True)

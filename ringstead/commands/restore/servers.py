@@ -20,8 +20,8 @@ from ringstead.commands.cloud.following import REFUSALS_MAX, Progress
 from ringstead.commands.output import safe_text
 from ringstead.errors import ClusterDown, RingsteadError
 from scheduler.backups.losses import Loss, choose_contents
-from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import TaskState
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.requests.backups import RecoverBackup, RestoreLost
 from scheduler.requests.databases import CreateDatabase
 from scheduler.requests.tasks import WaitForTask

@@ -31,7 +31,6 @@ from ring.builder.quota import QuotaError
 from ring.builder.rebalance import RebalanceError
 from ring.builder.swift_ring_file import SwiftFileError
 from ring.builder.topology_file import Design, TopologyFileError
-from ring.messages import short
 from ring.ring import SEED_MAX, RingError, RingFileError
 from ring.topology import TopologyError
 from ringstead.commands.groups import Group, canonical_name
@@ -39,6 +38,7 @@ from ringstead.commands.options import DATA_VARIABLE
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.one_machine.builder import RING_VARIABLE, TOPOLOGY_NAME, builder_files, ensure_builder
 from ringstead.one_machine.layout import DataDirectory
+from ringstead_common.messages import short
 
 EXIT_DONE, EXIT_WARNING, EXIT_ERROR = 0, 1, 2
 BYTES_PER_REPLICA = 100

@@ -16,8 +16,8 @@ from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from ring.messages import short
 from ringstead.errors import UsageError
+from ringstead_common.messages import short
 
 SHARE_COUNT: Final = 3
 RANGE_MAX: Final = 4096

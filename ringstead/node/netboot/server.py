@@ -33,7 +33,7 @@ from ringstead.node.netboot.record import Netboot
 from ringstead.node.netboot.stored import BootStore, download_path
 from ringstead.processes.control_client import Answer, gateway_path
 from ringstead.processes.sockets import reachable
-from scheduler.installer_protocol import CALL_BYTES_MAX
+from scheduler.formats.installer_protocol import CALL_BYTES_MAX
 
 ISO: Final = "installer.iso"
 PUBLIC_FILES: Final = ("vmlinuz", "initrd", ISO)

@@ -18,7 +18,7 @@ from ringstead.alerts.messages import Message, one_line
 from ringstead.alerts.settings import AlertSettings, Destination
 from scheduler.alarms.webhooks import post
 from scheduler.images.allow_list import AllowList
-from scheduler.records.alarms import AlarmMessageRecord
+from scheduler.records.applications.alarms import AlarmMessageRecord
 
 log = structlog.get_logger("ringstead.alarms")
 

@@ -12,10 +12,24 @@ from enum import Enum
 from typing import Any, Final
 
 from ringstead.processes.control import Answer
+from scheduler.answers.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
+from scheduler.answers.images import ImageDetails, ImageWork
+from scheduler.answers.networks import (
+    FloatingIpDetails,
+    NetworkDetails,
+    NicWork,
+    RouterDetails,
+    RouterWork,
+    SecurityGroupDetails,
+)
+from scheduler.answers.pools import PoolDetails, Reconciled
+from scheduler.answers.projects import Statistics
+from scheduler.answers.servers import ConsoleToken, GroupDetails, PlacementReport, ServerDetails, ServerWork
+from scheduler.answers.storage import BackupWork, ScheduleDetails, VolumeDetails, VolumeWork
 from scheduler.pools.safety.disks import DiskSafety, worst
-from scheduler.records.json_fields import JsonFields
-from scheduler.records.stamps import without_stamps
-from scheduler.records.templates import data_images
+from scheduler.records.compute.templates import data_images
+from scheduler.records.mapping.json_fields import JsonFields
+from scheduler.records.mapping.stamps import without_stamps
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
 from scheduler.requests import (
     backups,
@@ -34,20 +48,6 @@ from scheduler.requests import (
     tasks,
     volumes,
 )
-from scheduler.requests.answers.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
-from scheduler.requests.answers.images import ImageDetails, ImageWork
-from scheduler.requests.answers.networks import (
-    FloatingIpDetails,
-    NetworkDetails,
-    NicWork,
-    RouterDetails,
-    RouterWork,
-    SecurityGroupDetails,
-)
-from scheduler.requests.answers.pools import PoolDetails, Reconciled
-from scheduler.requests.answers.projects import Statistics
-from scheduler.requests.answers.servers import ConsoleToken, GroupDetails, PlacementReport, ServerDetails, ServerWork
-from scheduler.requests.answers.storage import BackupWork, ScheduleDetails, VolumeDetails, VolumeWork
 from scheduler.requests.base import Request
 from scheduler.tasks.holds import is_held
 from scheduler.tasks.task_data.hosts import MovesProgress

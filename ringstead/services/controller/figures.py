@@ -18,12 +18,12 @@ import trio
 
 from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family, leave, take_away, take_away_restricted
 from ringstead.services.controller.control_api import OPERATOR
+from scheduler.answers.hosts import HostStats, ServerStats, StorageUsage
 from scheduler.drivers.metrics import Load
 from scheduler.errors import SchedulerError, ServiceError
 from scheduler.lifecycle.health.report import CloudHealth
 from scheduler.lifecycle.metrics.history import Totals
 from scheduler.pools.safety.ring import RingHealth
-from scheduler.requests.answers.hosts import HostStats, ServerStats, StorageUsage
 from scheduler.requests.stats import ListHostStats, ListServerStats, ListStorageUsage, ShowCloudHealth
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import CloudService

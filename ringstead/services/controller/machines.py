@@ -35,7 +35,7 @@ from ringstead.processes.ring_disks import health_of
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ServiceConfig
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import Download
+from scheduler.formats.installer_protocol import Download
 from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.ring import RingHealth
 from scheduler.pools.safety.stores import FULL

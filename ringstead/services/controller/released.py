@@ -18,6 +18,7 @@ from ringstead.services.controller.old_messages.backups import backup_readers
 from ringstead.services.controller.old_messages.networks import network_readers, new_nic
 from ringstead.services.controller.old_messages.reading import Message, Reader, Serve
 from ringstead.services.controller.old_messages.storage import storage_readers
+from scheduler.answers.pools import PoolDetails
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.servers.new_server import NewServer
@@ -26,7 +27,6 @@ from scheduler.placement.resources import Zone
 from scheduler.pools.links import PoolLink
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import FlavorRecord, PoolRecord, ServerRecord, TaskRecord, VolumeRecord
-from scheduler.requests.answers.pools import PoolDetails
 from scheduler.service.infrastructure.evacuation import levelling_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import CloudService, Connect

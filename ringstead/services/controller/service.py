@@ -81,13 +81,13 @@ from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.default_flavors import DEFAULT_FLAVORS
 from scheduler.networks.operations.subnets import VLAN_MAX
-from scheduler.parser_pool import open_parser_pool
+from scheduler.parsing.parser_pool import open_parser_pool
 from scheduler.placement.settings import PlacementSettings
 from scheduler.pools.chooser import RingChooser, TrackedClaims
 from scheduler.pools.links import Pools
 from scheduler.pools.pool_notes import DatabaseNotes
-from scheduler.records.guest_services import GuestServicesRecord
-from scheduler.records.networks import Protection
+from scheduler.records.compute.guest_services import GuestServicesRecord
+from scheduler.records.network.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord

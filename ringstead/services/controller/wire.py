@@ -28,8 +28,8 @@ from cattrs.errors import ClassValidationError, ForbiddenExtraKeysError, Iterabl
 
 from ringstead.services.controller.request_json import OPERATION as OPERATION
 from ringstead.services.controller.request_json import encode_request as encode_request
-from scheduler.records.json_fields import JsonFields
-from scheduler.requests.answers.json_values import JsonValue
+from scheduler.answers.json_values import JsonValue
+from scheduler.records.mapping.json_fields import JsonFields
 
 if TYPE_CHECKING:
     from scheduler.requests.base import Request

@@ -22,7 +22,7 @@ import xxhash
 from scheduler.drivers.hypervisor import HypervisorError, TryAgain
 from scheduler.libvirt.calls.imports import Arrived, ImportDisks, PauseImport
 from scheduler.libvirt.wire import BROKEN, PIECE_BYTES, first_error
-from scheduler.parser_pool import FairTurns
+from scheduler.parsing.parser_pool import FairTurns
 
 RUNNING_MAX: Final = 2
 """Each import takes up to four cores and 1 GiB from the host's guests. A project runs one at a time."""

@@ -14,7 +14,7 @@ from typing import Final
 import trio
 import xxhash
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import Gone, Refused
 from scheduler.libvirt.agent.files import read_record, sync, write_file, write_record
 from scheduler.libvirt.agent.tpm_files import TpmFiles

@@ -20,7 +20,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import PurePosixPath
 
-from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import Gone, Unreachable, WrongState
 from scheduler.drivers.replication import RING, RING_SR, CopyFacts, CopyState, Replication
 from scheduler.drivers.storage import DriveChange, DriveProgress, StorageKind, StorageSpec
@@ -29,6 +28,7 @@ from scheduler.libvirt.definitions import in_use
 from scheduler.libvirt.view import View
 from scheduler.placement.copies import MAJORITY
 from scheduler.pools.safety.words import listed
+from scheduler.records.disk_ids import cached_image
 
 
 def host_of_directory(view: View, sr: str) -> str:

@@ -25,7 +25,7 @@ from typing import Final
 
 import trio
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.libvirt.network.namespaces import Namespace, ProgramFailed
 from scheduler.libvirt.network.parts import Place
 

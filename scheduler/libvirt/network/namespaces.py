@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import trio
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.network_needs import PATH
 from storage_node.linux import memory_file

@@ -14,7 +14,6 @@ from typing import Final
 from sqlalchemy import Connection
 
 from old_imports import renamed_in
-from scheduler import references
 from scheduler.drivers.boot_settings import firmware_of
 from scheduler.drivers.capabilities import backup_verbs, disown_verbs
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, TryAgain, Unreachable
@@ -31,13 +30,14 @@ from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.operations import hosts, keeper
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, TaskData, VolumeRecord
 from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
 from scheduler.tasks.task_data.servers import AdoptVmData
 from scheduler.tasks.task_kinds import TaskKind, always
 from scheduler.tasks.tools import Change, Job, Outcome
+from scheduler.transactions import references
 
 _ON_THE_BRIDGE: Final = "nothing protects it directly on the bridge; replace it with `ringstead server nic`"
 

@@ -40,9 +40,9 @@ from scheduler.lifecycle.backups.operations import Source, backup_store, reposit
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.pools.storage_choice import saved_type
 from scheduler.records import store
-from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.backups import ROOT, BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.records.types import ServerRecord, TaskData, VolumeRecord
+from scheduler.records.volume.backup_notes import BackupNotesRecord
+from scheduler.records.volume.backups import ROOT, BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.tasks import tasks
 from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
 from scheduler.tasks.task_data.backups import BackupData, BackupProgress, NewBackupData, PruneData, VerifyData

@@ -18,7 +18,6 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import ChangeVerbs, change_verbs
 from scheduler.drivers.hypervisor import (
     DiskFacts,
@@ -43,7 +42,8 @@ from scheduler.lifecycle.backups.restores import read_manifest
 from scheduler.lifecycle.servers import flavor_disks, from_image
 from scheduler.lifecycle.servers.hardware_choice import combined, firmware_for, host_for_image
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.disk_ids import Companion
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskData, VolumeRecord
 from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.device_places import places_in
 from scheduler.drivers.hypervisor import PowerState, VmFacts
@@ -14,6 +13,7 @@ from scheduler.first_boot.servers import drive_spec, guest_of
 from scheduler.networks.guest_services import read_services
 from scheduler.networks.layout import read_ports
 from scheduler.records import store
+from scheduler.records.disk_ids import Companion
 from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.tasks.tools import Job
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from scheduler.disk_ids import Companion
 from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.virtual_hardware import hardware_verbs
 from scheduler.lifecycle.actions.changes import Subject
 from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.servers import from_image
+from scheduler.records.disk_ids import Companion
 from scheduler.tasks.machine import DONE, FAILED, step, until_done
 from scheduler.tasks.task_data.servers import CdData, HardwareData
 from scheduler.tasks.task_kinds import TaskKind

@@ -16,7 +16,6 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import (
@@ -47,6 +46,7 @@ from scheduler.pools.links import networks_between as networks_between
 from scheduler.pools.placement_requests import converted, move_request_of, parse_zone, type_on
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
+from scheduler.records.disk_ids import Companion
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, VolumeRecord
 from scheduler.tasks import tasks
 from scheduler.tasks.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, Go, claiming, on_host, step, until_done

@@ -22,7 +22,7 @@ from scheduler.networks.layout import Port, read_layout_for, read_own_layout, re
 from scheduler.networks.operations import hosts, router_kinds
 from scheduler.networks.operations.subnets import forget_network
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, NetworkState, RouterRecord
+from scheduler.records.network.networks import NetworkRecord, NetworkState, RouterRecord
 from scheduler.records.types import ServerRecord, TaskData, TaskRecord
 from scheduler.tasks.machine import DONE, FAILED, step, until_done
 from scheduler.tasks.task_data.networks import NicData, VlanData

@@ -14,7 +14,6 @@ import contextlib
 from dataclasses import replace
 from typing import Final
 
-from scheduler.disk_ids import FlavorDisk
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, PowerAction, Refused, WrongState
 from scheduler.errors import Conflict
@@ -33,6 +32,7 @@ from scheduler.placement.reserve import overheads_of
 from scheduler.pools.links import MIB
 from scheduler.pools.placement_requests import memory_claim_mib, move_request_of
 from scheduler.records import store
+from scheduler.records.disk_ids import FlavorDisk
 from scheduler.records.types import ServerRecord, ServerState, TaskData, TaskRecord
 from scheduler.tasks.machine import DONE, FAILED, Event, claiming, step, until_done
 from scheduler.tasks.task_data.servers import MoveData, ResizeData

@@ -39,8 +39,6 @@ from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_
 from scheduler.lifecycle.volumes.volume_limits import apply_limits
 from scheduler.lifecycle.volumes.volume_operations import delete_volume
 from scheduler.records import store
-from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.backups import SourceKind
 from scheduler.records.types import (
     Firmware,
     ServerOptions,
@@ -50,6 +48,8 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.records.volume.backup_notes import BackupNotesRecord
+from scheduler.records.volume.backups import SourceKind
 from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
 from scheduler.tasks.task_data.backups import RestoreData, RestoreNewData, RestoreProgress, RestoreServerData
 from scheduler.tasks.task_data.common import StartData

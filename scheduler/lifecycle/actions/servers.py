@@ -10,7 +10,6 @@ from collections.abc import Collection
 from sqlalchemy import Connection
 
 from old_imports import renamed_in
-from scheduler.disk_ids import FlavorDisk
 from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.hypervisor import (
     DiskFacts,
@@ -23,7 +22,8 @@ from scheduler.drivers.hypervisor import (
 from scheduler.lifecycle.servers import flavor_disks
 from scheduler.pools.links import MIB
 from scheduler.records import store
-from scheduler.records.aggregates import AggregateRecord, aggregate_tags
+from scheduler.records.disk_ids import FlavorDisk
+from scheduler.records.infrastructure.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.types import (
     GroupRecord,
     ServerRecord,

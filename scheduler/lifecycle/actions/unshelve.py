@@ -6,13 +6,13 @@ from collections.abc import Sequence
 
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import Conflict
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.actions.servers import has_traits, read_server
 from scheduler.lifecycle.servers.offloading import check_quota, claim_host
 from scheduler.placement import reasons
 from scheduler.placement.claim import Claim
 from scheduler.pools.placement_requests import move_request_of, parse_zone
-from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import GroupRecord, ServerRecord, TaskData, VolumeRecord
 from scheduler.tasks.machine import Event

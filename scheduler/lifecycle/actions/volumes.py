@@ -22,7 +22,6 @@ from scheduler.pools.placement_requests import volume_request_of
 from scheduler.pools.storage_choice import storage_of_copy, storage_of_restored
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord
 from scheduler.records.types import (
     HostRecord,
     ImageRecord,
@@ -34,6 +33,7 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.tasks.machine import DECIDE, DONE, MOVE_ROUNDS_MAX, Event, claiming, on_host, step, until_done
 from scheduler.tasks.task_data.storage import (
     AttachData,

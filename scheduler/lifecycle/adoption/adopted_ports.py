@@ -25,7 +25,7 @@ from scheduler.networks.layout import read_ports
 from scheduler.networks.operations.hosts import is_switched
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
 from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.tasks.task_data.servers import AdoptVmData
 from scheduler.transactions.operations import InUse, TransactionContext

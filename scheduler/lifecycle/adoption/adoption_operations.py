@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.first_boot.drive import DRIVE_BYTES
 from scheduler.lifecycle.backups.description import config_drive_id

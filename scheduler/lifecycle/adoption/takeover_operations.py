@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from scheduler import references
 from scheduler.records import store
 from scheduler.records.types import (
     ServerRecord,
@@ -22,6 +21,7 @@ from scheduler.tasks import tasks
 from scheduler.tasks.task_data.servers import AdoptData
 from scheduler.tasks.task_data.storage import VolumeAdoptData
 from scheduler.tasks.task_kinds import kind_of
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, check_name
 
 

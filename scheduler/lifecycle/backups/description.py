@@ -16,9 +16,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.backups.manifest import Manifest
-from scheduler.disk_ids import Companion, is_companion, is_flavor_disk
 from scheduler.drivers.boot_settings import firmware_of as firmware_of
 from scheduler.drivers.hypervisor import Gone, PoolInventory, VmFacts
 from scheduler.drivers.network_plan import autoconfigured
@@ -32,8 +30,9 @@ from scheduler.networks.layout import read_ports
 from scheduler.networks.ports import NewNic
 from scheduler.pools.storage_choice import has_ring_in
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import NetworkRecord, PortRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.disk_ids import Companion, is_companion, is_flavor_disk
+from scheduler.records.network.networks import NetworkRecord, PortRecord
 from scheduler.records.types import (
     PoolRecord,
     Restart,
@@ -44,6 +43,7 @@ from scheduler.records.types import (
     TaskState,
 )
 from scheduler.tasks.task_data.servers import BuildData
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, check_name, check_zone
 
 _FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "tags", "metadata")

@@ -20,7 +20,6 @@ from sqlalchemy import Connection
 
 from scheduler.backups.losses import Loss, choose_contents
 from scheduler.backups.manifest import Manifest
-from scheduler.disk_ids import data_disk_id
 from scheduler.drivers.hypervisor import Gone, ImageSource, PoolInventory
 from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
@@ -30,9 +29,9 @@ from scheduler.lifecycle.observed.reconcile import LOST
 from scheduler.lifecycle.observed.store_audit import MISSING
 from scheduler.pools.storage_choice import has_ring_in, storage_of_restored
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord
-from scheduler.records.databases import DatabaseRecord
-from scheduler.records.stacks import StackRecord, StackResourceRecord
+from scheduler.records.applications.databases import DatabaseRecord
+from scheduler.records.applications.stacks import StackRecord, StackResourceRecord
+from scheduler.records.disk_ids import data_disk_id
 from scheduler.records.types import (
     ImageRecord,
     ServerRecord,
@@ -43,6 +42,7 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.tasks.task_data.backups import RestoreNewData
 from scheduler.tasks.task_data.common import NewDiskData
 from scheduler.tasks.task_data.servers import BuildData

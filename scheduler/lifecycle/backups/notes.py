@@ -1,4 +1,4 @@
-"""Backups of single volumes with their notes (`scheduler.records.backup_notes`)."""
+"""Backups of single volumes with their notes (`scheduler.records.volume.backup_notes`)."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import named_backup, queue_of
 from scheduler.records import store
-from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.types import TaskRecord, TaskState, VolumeRecord, VolumeState
+from scheduler.records.volume.backup_notes import BackupNotesRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.tasks.task_data.common import Uses
 from scheduler.transactions.operations import InUse, WrongStateForThis, check_no_backup_waits, check_unmarked
 

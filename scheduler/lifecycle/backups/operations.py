@@ -15,14 +15,12 @@ from typing import Final, TypeAlias
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.backups import policy
 from scheduler.backups.repository import BackupStore, Repository
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.pools.storage_choice import saved_type
 from scheduler.records import store
-from scheduler.records.backups import BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.records.types import (
     ServerRecord,
     ServerState,
@@ -32,9 +30,11 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.records.volume.backups import BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.tasks.task_data.backups import NewBackupData, PruneData, VerifyData
 from scheduler.tasks.task_data.common import ScratchData, Uses
 from scheduler.tasks.tools import Tools
+from scheduler.transactions import references
 from scheduler.transactions.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
 
 TESTS_MAX: Final = 4

@@ -25,8 +25,8 @@ from scheduler.lifecycle.backups import operations
 from scheduler.lifecycle.backups.operations import Source, queue_of
 from scheduler.lifecycle.backups.schedules import sources_of
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.records.types import TaskRecord, TaskState
+from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.backups import BackupData
 from scheduler.tasks.task_data.common import Uses

@@ -31,8 +31,8 @@ from scheduler.errors import SchedulerError
 from scheduler.lifecycle.backups.operations import COMPLETE, queue_of, repository_of, with_free_name
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.tasks.machine import DONE, FAILED, step, until_done
 from scheduler.tasks.task_data.backups import RecoverData
 from scheduler.tasks.task_data.common import Uses

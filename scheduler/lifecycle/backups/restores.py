@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.backups.manifest import Manifest
 from scheduler.drivers.hypervisor import Gone, ImageSource
 from scheduler.errors import RequestError
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.notes import check_overwritable
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
@@ -20,10 +21,9 @@ from scheduler.lifecycle.volumes.volume_operations import idle_volume, type_id_o
 from scheduler.networks.operations.hosts import candidates
 from scheduler.pools.links import Pools
 from scheduler.pools.placement_requests import parse_zone
-from scheduler.public_names import zone_label
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, SourceKind
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
+from scheduler.records.volume.backups import BackupRecord, SourceKind
 from scheduler.tasks.task_data.backups import BackupData, RestoreData, RestoreNewData, RestoreServerData
 from scheduler.tasks.task_data.common import NewDiskData
 from scheduler.tasks.task_data.servers import BuildData

@@ -7,13 +7,13 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.backups.policy import DAY_S
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import Source, check_lock
 from scheduler.records import store
-from scheduler.records.backups import ScheduleRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.records.volume.backups import ScheduleRecord
+from scheduler.transactions import references
 from scheduler.transactions.database_parts import instance_of
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext, check_name

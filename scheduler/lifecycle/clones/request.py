@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from scheduler.disk_ids import data_disk_id
 from scheduler.drivers.hypervisor import DiskFacts, Gone, PoolInventory
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.errors import RequestError
@@ -19,7 +18,8 @@ from scheduler.networks import ports
 from scheduler.pools.storage_choice import saved_type
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord
+from scheduler.records.disk_ids import data_disk_id
+from scheduler.records.network.networks import NetworkRecord, PortRecord
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
 from scheduler.tasks.task_data.servers import CloneData
 from scheduler.transactions.display_names import names_for

@@ -9,13 +9,13 @@ from itertools import takewhile
 
 from sqlalchemy import Connection
 
-from scheduler.disk_ids import data_disk_id
 from scheduler.drivers.boot_settings import ADOPTED, firmware_of, require_whole
 from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Hypervisor, HypervisorError, PowerState, WrongState
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.records import store
+from scheduler.records.disk_ids import data_disk_id
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.tasks.task_data.servers import BuildData, CloneData
 from scheduler.tasks.tools import Job

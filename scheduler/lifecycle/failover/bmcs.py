@@ -10,8 +10,8 @@ from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
-from scheduler.records.machines import MachineRecord
+from scheduler.records.infrastructure.bmcs import BmcRecord
+from scheduler.records.infrastructure.machines import MachineRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import HostRecord, PoolRecord
 

@@ -32,7 +32,7 @@ from scheduler.lifecycle.failover.rejoining import note_failure
 from scheduler.lifecycle.failover.silence import PollResult, Silence, after_poll
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
+from scheduler.records.infrastructure.bmcs import BmcRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, TaskRecord
 from scheduler.tasks import tasks

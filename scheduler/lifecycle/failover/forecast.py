@@ -7,11 +7,11 @@ from dataclasses import replace
 
 from scheduler.drivers.fencing import Outlook, failover_verbs
 from scheduler.drivers.replication import ring_verbs
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.actions.drain import requests_on, together
 from scheduler.lifecycle.failover.plan import FailoverPlan, in_order, obstacles
 from scheduler.lifecycle.servers.hardware_choice import hosts_without_hardware
 from scheduler.placement.request import ServerRequest
-from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import ServerRecord
 from scheduler.tasks.tools import Tools

@@ -21,7 +21,7 @@ from scheduler.lifecycle.failover.forecast import plan_for
 from scheduler.lifecycle.failover.history import failover_tasks
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.records import store
-from scheduler.records.host_failures import HostFailuresRecord
+from scheduler.records.infrastructure.host_failures import HostFailuresRecord
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
 from scheduler.tasks import holds, tasks
 from scheduler.tasks.executor import Executor

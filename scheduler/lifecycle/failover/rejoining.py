@@ -16,7 +16,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from scheduler.records import store
-from scheduler.records.host_failures import HostFailuresRecord
+from scheduler.records.infrastructure.host_failures import HostFailuresRecord
 from scheduler.records.types import HostRecord
 from scheduler.tasks import tasks
 

@@ -22,8 +22,8 @@ from scheduler.lifecycle.health.report import CloudHealth, Concern, StorageSpace
 from scheduler.lifecycle.observed.reconcile import LOST
 from scheduler.placement.resources import is_full
 from scheduler.pools.safety.words import listed, named
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import RouterRecord
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import RouterRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState, VolumeRecord, VolumeState
 from scheduler.transactions.display_names import displayed
 

@@ -24,14 +24,14 @@ from scheduler.networks import nodes
 from scheduler.networks.operations.fabric import fabric_status
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.databases import DatabasePart, DatabaseRecord, RepositoryRecord
-from scheduler.records.host_failures import HostFailuresRecord
-from scheduler.records.networks import PortRecord, RouterRecord
-from scheduler.records.server_cache import ServerCache
+from scheduler.records.applications.databases import DatabasePart, DatabaseRecord, RepositoryRecord
+from scheduler.records.caches.server_cache import ServerCache
+from scheduler.records.infrastructure.host_failures import HostFailuresRecord
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import PortRecord, RouterRecord
 from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskState, VolumeRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.database_parts import all_parts
 from scheduler.transactions.display_names import displayed

@@ -13,8 +13,8 @@ from scheduler.errors import RequestError
 from scheduler.records import store
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.types import Firmware, ImageRecord, Sharing, Visibility, VolumeRecord
-from scheduler.references import find_image as find_image  # released versions have these two here
-from scheduler.references import usable as usable
+from scheduler.transactions.references import find_image as find_image  # released versions have these two here
+from scheduler.transactions.references import usable as usable
 
 IMAGE_RAM_MIB_MAX: Final = 1 << 30
 LABELS_MAX: Final = 128

@@ -17,7 +17,7 @@ from typing import Final
 
 from scheduler.errors import SchedulerError
 from scheduler.records import store
-from scheduler.records.deleted_images import DeletedImageRecord
+from scheduler.records.compute.deleted_images import DeletedImageRecord
 from scheduler.tasks.tools import Tools
 
 CHECK_EVERY_BYTES: Final = 16 << 20

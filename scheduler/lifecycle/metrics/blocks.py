@@ -20,8 +20,8 @@ import numpy as np
 from xxhash import xxh3_64_digest
 
 from scheduler.errors import SchedulerError
+from scheduler.formats.zstd import zstd
 from scheduler.lifecycle.metrics.points import POINT, Points
-from scheduler.zstd import zstd
 
 MAGIC: Final = b"RSMETRIC"
 VERSION: Final = 1

@@ -40,7 +40,7 @@ from scheduler.lifecycle.metrics.points import Subject
 from scheduler.lifecycle.metrics.recorder import Recorder
 from scheduler.networks.operations.fabric import fabric_status
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
+from scheduler.records.network.balancers import BalancerRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.tasks.periodic import PeriodicJobs
 from scheduler.tasks.tools import Tools

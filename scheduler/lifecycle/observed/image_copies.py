@@ -12,10 +12,10 @@ from typing import Final
 import structlog
 from sqlalchemy import Connection
 
-from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError
 from scheduler.records import store
-from scheduler.records.templates import data_images
+from scheduler.records.compute.templates import data_images
+from scheduler.records.disk_ids import cached_image
 from scheduler.records.types import ImageRecord
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import open_task_count

@@ -24,13 +24,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from scheduler.disk_ids import Companion, cached_image, is_companion
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.drivers.stalls import Ending
 from scheduler.lifecycle.observed.adoption import Ambiguous
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.placement.claim import Claim, DiskShare, Role
+from scheduler.records.disk_ids import Companion, cached_image, is_companion
 from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
 
 

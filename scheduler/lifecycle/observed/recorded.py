@@ -13,8 +13,8 @@ from sqlalchemy import Connection
 from scheduler.drivers.differences import differing
 from scheduler.lifecycle.observed.adoption import Identities
 from scheduler.records import store
-from scheduler.records.server_cache import ServerCache
-from scheduler.records.table_cache import TableCache
+from scheduler.records.caches.server_cache import ServerCache
+from scheduler.records.caches.table_cache import TableCache
 from scheduler.records.types import HostRecord, ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.tasks import tasks
 from scheduler.tasks.tools import Tools

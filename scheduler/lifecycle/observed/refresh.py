@@ -42,12 +42,12 @@ from scheduler.pools.placement_requests import memory_claim_mib, qemu_overhead_m
 from scheduler.pools.storage_choice import add_ring_type, is_ring_default, read_default
 from scheduler.pools.zones import record_zones
 from scheduler.records import store
-from scheduler.records.aggregates import AggregateRecord, aggregate_tags
-from scheduler.records.server_cache import CachedServer, ServerCache
+from scheduler.records.caches.server_cache import CachedServer, ServerCache
+from scheduler.records.infrastructure.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.tables import POOLS, SERVERS
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, ServerState, SrRecord
-from scheduler.records.volume_limits import TypeLimitsRecord
-from scheduler.records.volume_types import VolumeTypeRecord, offered_types
+from scheduler.records.volume.volume_limits import TypeLimitsRecord
+from scheduler.records.volume.volume_types import VolumeTypeRecord, offered_types
 from scheduler.sql.database import Database
 
 _Named = TypeVar("_Named", HostRecord, SrRecord)

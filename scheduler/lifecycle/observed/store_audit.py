@@ -19,9 +19,9 @@ from sqlalchemy import Connection
 
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState
-from scheduler.records.templates import data_images
+from scheduler.records.compute.templates import data_images
 from scheduler.records.types import ImageRecord, ImageState
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.tasks.tools import Tools
 
 log = structlog.get_logger("scheduler.audit")

@@ -41,7 +41,7 @@ from scheduler.lifecycle.observed.waiting import stalls_in
 from scheduler.lifecycle.servers import import_operations
 from scheduler.lifecycle.servers.offloading import claim_host
 from scheduler.records import store
-from scheduler.records.server_cache import ServerCache
+from scheduler.records.caches.server_cache import ServerCache
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, SnapshotRecord, VolumeRecord
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.servers import RestartData

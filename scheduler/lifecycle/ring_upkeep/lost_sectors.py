@@ -24,7 +24,7 @@ from scheduler.backups.repository import BackupStore, Repository
 from scheduler.drivers.hypervisor import DiskFacts, WrongState
 from scheduler.drivers.replication import LostRange, RingVerbs
 from scheduler.errors import RequestError
-from scheduler.records.backups import BackupRecord
+from scheduler.records.volume.backups import BackupRecord
 
 PIECE_BYTES: Final = 2 << 20
 """The size of a backup's block, so that each piece costs one read from the store."""

@@ -11,7 +11,6 @@ from typing import Final
 
 from sqlalchemy.exc import IntegrityError
 
-from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.drivers.traits import Traits
@@ -23,8 +22,8 @@ from scheduler.lifecycle.servers.server_notes import ServerNotes
 from scheduler.lifecycle.servers.server_operations import power, submit_unshelve
 from scheduler.networks import router_config
 from scheduler.records import store
-from scheduler.records.networks import RouterRecord
-from scheduler.records.templates import data_images
+from scheduler.records.compute.templates import data_images
+from scheduler.records.network.networks import RouterRecord
 from scheduler.records.types import (
     Firmware,
     FlavorRecord,
@@ -37,6 +36,7 @@ from scheduler.records.types import (
 )
 from scheduler.tasks.task_data.common import StartData
 from scheduler.tasks.task_data.servers import ImageData, PowerData, RebuildData, ResizeData, ServerSize
+from scheduler.transactions import references
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import (
     InUse,

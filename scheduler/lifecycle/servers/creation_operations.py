@@ -12,7 +12,6 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
@@ -24,8 +23,8 @@ from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX
 from scheduler.records import store
+from scheduler.records.compute.templates import data_images
 from scheduler.records.hardware import PLAIN, VirtualHardware
-from scheduler.records.templates import data_images
 from scheduler.records.types import (
     GroupRecord,
     HostRecord,
@@ -39,10 +38,10 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
-from scheduler.records.volume_types import VolumeTypeRecord
-from scheduler.references import volume_snapshot
+from scheduler.records.volume.volume_types import VolumeTypeRecord
 from scheduler.tasks.task_data.servers import BuildData
 from scheduler.tasks.task_kinds import kind_of
+from scheduler.transactions import references
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import (
     TransactionContext,
@@ -54,6 +53,7 @@ from scheduler.transactions.operations import (
     check_zone,
     ready_image,
 )
+from scheduler.transactions.references import volume_snapshot
 
 
 def new_server(transaction: TransactionContext, wanted: NewServer, boot: VolumeRecord | None = None) -> ServerRecord:

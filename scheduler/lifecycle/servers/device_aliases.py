@@ -10,7 +10,7 @@ import re
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord

@@ -17,11 +17,11 @@ from __future__ import annotations
 import uuid
 from collections.abc import Collection, Mapping
 
-from scheduler.disk_ids import FlavorDisk
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Refused
 from scheduler.first_boot.drive import DrivePieces
 from scheduler.images.formatted import ext4_start, swap_start
+from scheduler.records.disk_ids import FlavorDisk
 from scheduler.records.types import ServerRecord
 from scheduler.tasks.tools import Job
 

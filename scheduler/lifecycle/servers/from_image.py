@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from scheduler.disk_ids import Companion, data_disk_id
 from scheduler.drivers.hypervisor import DiskSpec, Hardware, Refused
 from scheduler.images.library import ImageLibrary
 from scheduler.records import store
-from scheduler.records.templates import Template, data_images
+from scheduler.records.compute.templates import Template, data_images
+from scheduler.records.disk_ids import Companion, data_disk_id
 from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord
 from scheduler.tasks.tools import Job
 

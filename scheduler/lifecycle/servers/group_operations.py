@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.placement.request import Policy
 from scheduler.records import store
 from scheduler.records.types import GroupRecord, ServerRecord
+from scheduler.transactions import references
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import InUse, TransactionContext
 

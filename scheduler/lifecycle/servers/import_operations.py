@@ -15,8 +15,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.drivers.imports import ImportState, import_verbs
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import RequestError
@@ -27,6 +26,7 @@ from scheduler.records.types import Firmware, FlavorRecord, ServerOptions, Serve
 from scheduler.server_import.devices import hardware_for
 from scheduler.server_import.machine import Machine
 from scheduler.tasks import tasks
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_name, check_zone
 
 NO_NETWORK: Final = "none"

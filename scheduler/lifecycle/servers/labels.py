@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import QuotaExceeded, RequestError
 from scheduler.records.types import LEAVE_ZONE, ServerRecord
 

@@ -12,8 +12,8 @@ from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import ServerRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.transactions.operations import NAME_CHARACTERS_MAX
 
 

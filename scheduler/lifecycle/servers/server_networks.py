@@ -7,14 +7,14 @@ from contextlib import suppress
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.operations.hosts import check_unmanaged
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SecurityGroupRecord, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord, Protection, SecurityGroupRecord, SubnetRecord
+from scheduler.transactions import references
 
 
 def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> list[NetworkRecord]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 
 

@@ -6,8 +6,7 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
 from scheduler.placement.request import Policy
@@ -31,6 +30,7 @@ from scheduler.tasks.task_data.servers import (
     ServerSize,
     power_action,
 )
+from scheduler.transactions import references
 from scheduler.transactions.operations import (
     Busy,
     TransactionContext,

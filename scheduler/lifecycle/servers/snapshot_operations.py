@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from scheduler import quotas
 from scheduler.drivers.limits import check_image_bytes
 from scheduler.errors import RequestError
 from scheduler.records import store
@@ -19,6 +18,7 @@ from scheduler.records.types import (
 )
 from scheduler.tasks.task_data.servers import CaptureData
 from scheduler.tasks.task_data.storage import NewSnapshotData, RevertData, SnapshotData
+from scheduler.transactions import quotas
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import (
     TransactionContext,

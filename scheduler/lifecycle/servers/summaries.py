@@ -23,8 +23,8 @@ from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.servers.summary_rows import Row, SummaryRows, read_summary_rows
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
-from scheduler.records.server_cache import SINGLE_READS_MAX as SINGLE_READS_MAX
-from scheduler.records.server_cache import CachedServer, ServerCache
+from scheduler.records.caches.server_cache import SINGLE_READS_MAX as SINGLE_READS_MAX
+from scheduler.records.caches.server_cache import CachedServer, ServerCache
 from scheduler.records.types import ServerRecord
 from scheduler.sql.database import Database, begin_snapshot
 

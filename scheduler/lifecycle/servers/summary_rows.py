@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import orjson
 from sqlalchemy import Connection, Select, bindparam, func, select
 
-from scheduler.records import networks
+from scheduler.records.network import networks
 from scheduler.records.tables import (
     FIRST_BOOTS,
     FLAVORS,

@@ -26,7 +26,7 @@ from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.tables import VOLUMES
 from scheduler.records.types import VolumeRecord
-from scheduler.records.volume_limits import TypeLimitsRecord
+from scheduler.records.volume.volume_limits import TypeLimitsRecord
 from scheduler.tasks import tasks
 from scheduler.tasks.tools import Tools
 

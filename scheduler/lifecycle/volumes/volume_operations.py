@@ -10,12 +10,12 @@ from typing import Any, Final
 
 from sqlalchemy import select
 
-from scheduler import quotas, references
 from scheduler.drivers.limits import check_disk_bytes, check_image_bytes
 from scheduler.drivers.replication import RING, RING_SR
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.images.image_catalog import (
     check_minimums,
     firmware_properties,
@@ -30,12 +30,10 @@ from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
 from scheduler.pools.placement_requests import type_on
 from scheduler.pools.zones import RecordedZones
-from scheduler.public_names import zone_label
 from scheduler.records import store
-from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.deleted_images import DeletedImageRecord
+from scheduler.records.compute.deleted_images import DeletedImageRecord
+from scheduler.records.compute.templates import Template, data_images
 from scheduler.records.tables import VOLUMES
-from scheduler.records.templates import Template, data_images
 from scheduler.records.types import (
     Firmware,
     FlavorRecord,
@@ -51,8 +49,8 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
-from scheduler.records.volume_types import VolumeTypeRecord
-from scheduler.references import find_image, volume_snapshot
+from scheduler.records.volume.backup_notes import BackupNotesRecord
+from scheduler.records.volume.volume_types import VolumeTypeRecord
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.storage import (
@@ -66,6 +64,7 @@ from scheduler.tasks.task_data.storage import (
     VolumeMoveData,
 )
 from scheduler.tasks.task_kinds import kind_of
+from scheduler.transactions import quotas, references
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.operations import (
     InUse,
@@ -78,6 +77,7 @@ from scheduler.transactions.operations import (
     check_zone,
     idle_server,
 )
+from scheduler.transactions.references import find_image, volume_snapshot
 
 FLAVOR_VCPUS_MAX: Final = 128
 """Above this, a flavor is taken for a mistake."""

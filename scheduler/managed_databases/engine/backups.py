@@ -17,7 +17,7 @@ from scheduler.managed_databases.engine.step import LeaseHolder, Step, Waiting, 
 from scheduler.managed_databases.guest_protocol import JobKind, Phase
 from scheduler.managed_databases.repositories import bucket_of
 from scheduler.records import store
-from scheduler.records.databases import (
+from scheduler.records.applications.databases import (
     DatabaseBackupRecord,
     DatabaseBackupState,
     DatabaseRecord,

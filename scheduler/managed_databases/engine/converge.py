@@ -10,7 +10,6 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases import secrets
 from scheduler.managed_databases.datastores import ENGINES
@@ -24,8 +23,9 @@ from scheduler.managed_databases.instances import find_instance
 from scheduler.managed_databases.repositories import AccessKey, bucket_of
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, DatabaseState
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
 from scheduler.records.types import ServerRecord
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext
 
 SILENT_S_MAX: Final = 900.0

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
 
 COPY_DAYS_MAX: Final = 3
 """Then the store deletes the export."""

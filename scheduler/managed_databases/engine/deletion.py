@@ -15,7 +15,12 @@ from scheduler.managed_databases.engine.converge import Grants, configure
 from scheduler.managed_databases.engine.step import Step, Waiting, is_final
 from scheduler.managed_databases.guest_protocol import JobKind, StartJob
 from scheduler.records import store
-from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord, DatabaseSecretsRecord
+from scheduler.records.applications.databases import (
+    DatabaseBackupRecord,
+    DatabaseBackupState,
+    DatabaseRecord,
+    DatabaseSecretsRecord,
+)
 from scheduler.records.types import ServerState
 from scheduler.requests.base import Request
 from scheduler.requests.ports import DeletePort

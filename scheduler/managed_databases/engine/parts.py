@@ -19,7 +19,7 @@ from scheduler.networks.operations.notes import Notes
 from scheduler.networks.ports import NewNic, WantedAddress
 from scheduler.networks.rules import NewRule, meaning, new_rule
 from scheduler.records import store
-from scheduler.records.networks import Direction, Protection, RuleRecord
+from scheduler.records.network.networks import Direction, Protection, RuleRecord
 from scheduler.records.types import Restart, ServerState
 from scheduler.requests.ports import CreatePort
 from scheduler.requests.routers import CreateFloatingIp, DeleteFloatingIp

@@ -13,7 +13,7 @@ from scheduler.managed_databases.engine.step import Step
 from scheduler.managed_databases.guest_protocol import JobKind
 from scheduler.managed_databases.instances import ask_for, new_record
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, DatabaseSource, DatabaseState, RestoreTest
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseSource, DatabaseState, RestoreTest
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import TransactionContext
 

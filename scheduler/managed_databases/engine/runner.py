@@ -21,7 +21,7 @@ from scheduler.managed_databases.engine.step import Ask, LeaseHolder
 from scheduler.managed_databases.engine.worker import OnStatus, Worker
 from scheduler.managed_databases.repositories import Repositories
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.applications.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.tasks.tools import Tools
 

@@ -19,7 +19,7 @@ from scheduler.managed_databases.guest_protocol import GuestCall, Job, JobKind, 
 from scheduler.managed_databases.instances import Instance
 from scheduler.managed_databases.repositories import Repositories
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.requests.base import Request

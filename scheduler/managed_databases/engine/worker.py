@@ -28,7 +28,13 @@ from scheduler.managed_databases.guest_protocol import ReadStatus, Status
 from scheduler.managed_databases.instances import ask_for, find_instance
 from scheduler.managed_databases.problems import is_held, used_share
 from scheduler.records import store
-from scheduler.records.databases import BaseBackup, DatabaseRecord, DatabaseReport, DatabaseState, RangeHole
+from scheduler.records.applications.databases import (
+    BaseBackup,
+    DatabaseRecord,
+    DatabaseReport,
+    DatabaseState,
+    RangeHole,
+)
 from scheduler.records.types import ServerState
 from scheduler.requests.tasks import WaitForTask
 from scheduler.tasks.periodic import describe

@@ -29,7 +29,7 @@ SOURCES: Final = Path(__file__).parents[3]
 DAEMON: Final = (
     "scheduler/managed_databases/daemon/**/*.py",
     "scheduler/managed_databases/guest_protocol.py",
-    "scheduler/requests/answers/database_contents.py",
+    "scheduler/answers/database_contents.py",
 )
 PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin", "locales-all")
 PGVECTOR_SINCE: Final = 17

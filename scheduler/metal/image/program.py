@@ -11,8 +11,11 @@ _SCHEDULER: Final = Path(__file__).parents[2]
 
 
 def copy_installer(folder: Path) -> None:
-    """`scheduler` and `scheduler.metal` become namespace packages, because their own `__init__` files import more."""
-    target = folder / "scheduler"
-    (target / "metal/installer").mkdir(parents=True)
-    for source in (_SCHEDULER / "installer_protocol.py", *_SCHEDULER.glob("metal/installer/*.py")):
-        shutil.copyfile(source, target / source.relative_to(_SCHEDULER))
+    """Copy the installer's modules into the folder.
+
+    The packages above them become namespace packages, because their own `__init__` files import more.
+    """
+    for source in (_SCHEDULER / "formats/installer_protocol.py", *_SCHEDULER.glob("metal/installer/*.py")):
+        target = folder / "scheduler" / source.relative_to(_SCHEDULER)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(source, target)

@@ -14,8 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from scheduler import installer_protocol as protocol
-from scheduler.installer_protocol import Call, Caller, Inventory, Order, Reply, Report
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Call, Caller, Inventory, Order, Reply, Report
 from scheduler.metal.installer.cluster import Cluster
 from scheduler.metal.installer.work import InstallError, Progress, log, read_text
 

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Final
 
-from scheduler import installer_protocol as protocol
-from scheduler.installer_protocol import Call, Download, Reply
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Call, Download, Reply
 from scheduler.metal.installer.work import InstallError, Progress, log
 
 _NO_CHECK_TIME: Final = 0x200000

@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from scheduler.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Disk
+from scheduler.formats.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Disk
 from scheduler.metal.installer.drive import SECTOR_BYTES, set_read_only
 from scheduler.metal.installer.work import MIB, InstallError, log, run
 

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from scheduler.installer_protocol import Disk
+from scheduler.formats.installer_protocol import Disk
 from scheduler.metal.installer.work import MIB, InstallError
 
 SECTOR_BYTES: Final = 512

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from scheduler.installer_protocol import Caller, Join, Order
+from scheduler.formats.installer_protocol import Caller, Join, Order
 from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster
 from scheduler.metal.installer.node_files import FIRST_BOOT_FILE, FirstBoot

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from scheduler.installer_protocol import Disk, Inventory
+from scheduler.formats.installer_protocol import Disk, Inventory
 from scheduler.metal.installer.drive import SECTOR_BYTES
 from scheduler.metal.installer.work import read_text, run
 

@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from scheduler.installer_protocol import Nic
+from scheduler.formats.installer_protocol import Nic
 from scheduler.metal.installer.work import InstallError, log, read_text, run
 
 _NICS: Final = Path("/sys/class/net")

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from scheduler.installer_protocol import InstallNode
+from scheduler.formats.installer_protocol import InstallNode
 from scheduler.metal.installer.contents import Area
 from scheduler.metal.installer.work import InstallError
 

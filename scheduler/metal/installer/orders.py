@@ -19,7 +19,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from scheduler.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Approval, Disk, Erase, InstallNode, WriteImage
+from scheduler.formats.installer_protocol import (
+    DATA_LABEL,
+    UNKNOWN_DEVICE,
+    Approval,
+    Disk,
+    Erase,
+    InstallNode,
+    WriteImage,
+)
 from scheduler.metal.installer import contents, drive, erasing, layouts, streaming, uefi
 from scheduler.metal.installer.cluster import Cluster, Reader
 from scheduler.metal.installer.contents import MEDIUM_LABEL, Area

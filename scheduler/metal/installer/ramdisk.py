@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from scheduler import installer_protocol as protocol
-from scheduler.installer_protocol import Caller, Disk, Inventory, Leave, Order, Reply
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Caller, Disk, Inventory, Leave, Order, Reply
 from scheduler.metal.installer import hardware, network, orders
 from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster

@@ -15,7 +15,7 @@ from io import BufferedReader
 from subprocess import DEVNULL, PIPE, Popen
 from typing import Final, cast
 
-from scheduler.installer_protocol import Download
+from scheduler.formats.installer_protocol import Download
 from scheduler.metal.installer.cluster import Cluster, Reader
 from scheduler.metal.installer.drive import SECTOR_BYTES, ZERO_STEP_BYTES, ZEROS, Buffer, Drive
 from scheduler.metal.installer.layouts import Extent

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from scheduler.installer_protocol import Report
+from scheduler.formats.installer_protocol import Report
 
 MIB: Final = 1 << 20
 log: Final = logging.getLogger("installer")

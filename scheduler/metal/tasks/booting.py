@@ -18,14 +18,14 @@ from sqlalchemy import Connection
 
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcRefusal
-from scheduler.installer_protocol import Caller, Leave, Order
+from scheduler.formats.installer_protocol import Caller, Leave, Order
 from scheduler.metal.machines import is_uefi, record_inventory
 from scheduler.metal.power import stop_if_allowed
 from scheduler.metal.recognition import has_its_disks
 from scheduler.metal.tasks import marks, sightings
 from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
 from scheduler.records import store
-from scheduler.records.machines import InstallerRecord, MachineRecord
+from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
 from scheduler.tasks.machine_site import BootService
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.tools import Outcome

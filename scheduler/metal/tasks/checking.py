@@ -38,7 +38,7 @@ from scheduler.metal.tasks.booting import find_installer
 from scheduler.metal.tasks.sightings import Sighting
 from scheduler.metal.tasks.work import ATTEMPTS_MAX, POLL_S, Work, action
 from scheduler.records import store
-from scheduler.records.machines import Check, CheckResult, InstallerRecord
+from scheduler.records.infrastructure.machines import Check, CheckResult, InstallerRecord
 from scheduler.tasks.machine import DONE, FAILED, Event, Go, Stage
 from scheduler.tasks.task_data.machines import CheckData
 from scheduler.tasks.task_kinds import Action

@@ -10,11 +10,11 @@ from dataclasses import replace
 
 import trio
 
-from scheduler.installer_protocol import Caller, Join, Order
+from scheduler.formats.installer_protocol import Caller, Join, Order
 from scheduler.metal.join_plan import join_options
 from scheduler.metal.tasks import marks, sightings
 from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
-from scheduler.records.machines import NodeSetup
+from scheduler.records.infrastructure.machines import NodeSetup
 from scheduler.tasks.machine_site import SiteNode
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.tools import Outcome

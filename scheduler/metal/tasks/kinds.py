@@ -18,7 +18,7 @@ from scheduler.metal.tasks.joining import join_cluster
 from scheduler.metal.tasks.work import ATTEMPTS_MAX
 from scheduler.metal.tasks.writing import await_image, erase_disks, install_node, write_image
 from scheduler.records import store
-from scheduler.records.machines import InstallerRecord, MachineRecord, MachineState, NodeSetup
+from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord, MachineState, NodeSetup
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.tasks.machine import DONE, FAILED, step, until_done
 from scheduler.tasks.task_data.machines import CheckData, MachineData

@@ -17,13 +17,13 @@ from sqlalchemy import Connection
 
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
-from scheduler.installer_protocol import Order
+from scheduler.formats.installer_protocol import Order
 from scheduler.metal import installers
 from scheduler.metal.installers import Fleet
 from scheduler.metal.machines import change_machine, login_of
 from scheduler.metal.power import site_of
 from scheduler.records import store
-from scheduler.records.machines import InstallerRecord, MachineRecord
+from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskRecord
 from scheduler.tasks.machine import Event

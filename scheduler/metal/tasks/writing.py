@@ -10,7 +10,7 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import Erase, Inventory, Order, WriteImage
+from scheduler.formats.installer_protocol import Erase, Inventory, Order, WriteImage
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, open_drives
 from scheduler.metal.disks import Consent, check_still_empty
@@ -20,7 +20,7 @@ from scheduler.metal.machines import node_of, record_inventory
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, Silence, Work, action
 from scheduler.records import store
-from scheduler.records.machines import InstallerRecord, NodeSetup
+from scheduler.records.infrastructure.machines import InstallerRecord, NodeSetup
 from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord, Transfer, VolumeRecord
 from scheduler.tasks.tools import Outcome
 from scheduler.transactions.operations import WrongStateForThis

@@ -62,7 +62,7 @@ class Bundle:
 
 async def parse_apart(data: bytes, passphrase: str, cpu_s_max: int = CPU_S_MAX, *, project: str = "") -> Bundle:
     """Call `parse` in a worker process, in the project's turn. Raises BadCertificate, ServiceError."""
-    from scheduler.parser_pool import run_parser
+    from scheduler.parsing.parser_pool import run_parser
 
     if len(data) > FILE_BYTES_MAX:
         raise BadCertificate(f"a certificate with its key and chain has at most {FILE_BYTES_MAX >> 10} KiB")

@@ -14,7 +14,7 @@ from sqlalchemy import Connection
 from scheduler.networks.guest_services import read_settings
 from scheduler.networks.ports import lock
 from scheduler.records import store
-from scheduler.records.balancers import (
+from scheduler.records.network.balancers import (
     PART_KINDS,
     BalancerRecord,
     ListenerRecord,
@@ -23,7 +23,7 @@ from scheduler.records.balancers import (
     MonitorRecord,
     Part,
 )
-from scheduler.records.networks import AddressRecord, SubnetRecord
+from scheduler.records.network.networks import AddressRecord, SubnetRecord
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,14 +10,14 @@ from collections.abc import Collection, Mapping
 from ipaddress import IPv6Address, ip_network
 from typing import Any, Final, get_args
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers import network_plan
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.balancers import values
 from scheduler.networks.balancers.configuration import Configuration
-from scheduler.records.balancers import BalancerRecord, ListenerRecord, MemberPoolRecord, MonitorRecord
-from scheduler.records.networks import SubnetRecord
+from scheduler.records.network.balancers import BalancerRecord, ListenerRecord, MemberPoolRecord, MonitorRecord
+from scheduler.records.network.networks import SubnetRecord
 
 LISTENERS_MAX: Final = 200
 POOLS_MAX: Final = 200

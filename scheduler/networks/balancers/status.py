@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Final
 
 from scheduler.networks.balancers.configuration import Configuration
-from scheduler.records.balancers import MemberRecord
+from scheduler.records.network.balancers import MemberRecord
 
 COUNTERS: Final = ("active_connections", "total_connections", "bytes_in", "bytes_out", "request_errors")
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from scheduler.drivers import network_plan as plan
 from scheduler.networks.balancers.configuration import Configuration
-from scheduler.records.balancers import ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
-from scheduler.records.networks import SubnetRecord
+from scheduler.records.network.balancers import ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
+from scheduler.records.network.networks import SubnetRecord
 
 _ANY_HOST: Final = "localhost"
 """HTTP/1.1 needs a Host header, also in a check that names no domain."""

@@ -1,14 +1,14 @@
 """What requests say about a load balancer's parts.
 
 A `…Settings` value has what can change later. None there keeps what the part has, or gives a new part the default of its
-record. Fields have the names and meanings of `scheduler.records.balancers`.
+record. Fields have the names and meanings of `scheduler.records.network.balancers`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 
 

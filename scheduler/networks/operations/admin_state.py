@@ -11,7 +11,7 @@ from scheduler.errors import RequestError
 from scheduler.networks.operations.notes import changed
 from scheduler.networks.operations.plain_bridges import is_plain_bridge
 from scheduler.networks.xcp_limits import pool_kinds
-from scheduler.records.networks import NetworkRecord, PortRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord
 
 
 def switch_network(connection: Connection, network: NetworkRecord, up: bool | None) -> NetworkRecord:

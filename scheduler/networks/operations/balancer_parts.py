@@ -11,8 +11,7 @@ from collections.abc import Sequence
 from dataclasses import fields, replace
 from typing import Any, Final, TypeVar
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.networks import host_limits
 from scheduler.networks.addresses import parse_address, parse_cidr
@@ -37,7 +36,7 @@ from scheduler.networks.balancers.wanted import (
 from scheduler.networks.layout import read_ports
 from scheduler.networks.operations.notes import check_tags, check_text
 from scheduler.records import store
-from scheduler.records.balancers import (
+from scheduler.records.network.balancers import (
     BalancerRecord,
     CertificateRecord,
     Common,
@@ -47,8 +46,9 @@ from scheduler.records.balancers import (
     MonitorRecord,
     Part,
 )
-from scheduler.records.networks import SubnetRecord
+from scheduler.records.network.networks import SubnetRecord
 from scheduler.records.types import ServerRecord
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, id_for_each
 
 C = TypeVar("C", bound=Common)

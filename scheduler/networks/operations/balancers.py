@@ -10,7 +10,6 @@ from dataclasses import asdict, replace
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.networks import ports
 from scheduler.networks.addresses import parse_address, version_of
@@ -19,8 +18,9 @@ from scheduler.networks.balancers.wanted import Settings, Vip
 from scheduler.networks.errors import PortInUse, Unenforceable
 from scheduler.networks.operations.balancer_parts import with_settings
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import AddressRecord, NetworkRecord, PortRecord, SubnetRecord
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import AddressRecord, NetworkRecord, PortRecord, SubnetRecord
+from scheduler.transactions import references
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import TransactionContext, check_name
 

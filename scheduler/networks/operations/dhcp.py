@@ -15,7 +15,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.network_plan import DHCP6_PREFIX_MIN
 from scheduler.errors import RequestError
 from scheduler.networks import ports
@@ -24,7 +24,7 @@ from scheduler.networks.errors import Unenforceable
 from scheduler.networks.operations.plain_bridges import is_plain_bridge
 from scheduler.networks.xcp_limits import pool_kinds
 from scheduler.records import store
-from scheduler.records.networks import AddressRecord, NetworkRecord, SubnetRecord
+from scheduler.records.network.networks import AddressRecord, NetworkRecord, SubnetRecord
 
 ROUTES_MAX: Final = 20
 """With the default route and the one to the metadata address, they fit into one DHCP option."""

@@ -16,7 +16,6 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.networks import ports
 from scheduler.networks.addresses import host_address, parse_address, parse_cidr
@@ -27,7 +26,7 @@ from scheduler.networks.operations.errors import InterfacesOverlap
 from scheduler.networks.operations.notes import changed
 from scheduler.networks.operations.routers import add_port as add_port
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
@@ -36,6 +35,7 @@ from scheduler.records.networks import (
     RouterRecord,
     SubnetRecord,
 )
+from scheduler.transactions import references
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import InUse, TransactionContext
 

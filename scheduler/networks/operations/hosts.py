@@ -20,7 +20,7 @@ from scheduler.networks.plan.networks import ETHERNET_MTU, uplink_of
 from scheduler.pools.links import PoolLink, Pools
 from scheduler.pools.placement_requests import parse_zone
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, Protection
+from scheduler.records.network.networks import NetworkRecord, Protection
 
 
 def networking(link: PoolLink) -> Networking:

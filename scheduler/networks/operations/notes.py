@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.networks.operations.errors import RevisionChanged
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     FloatingIpRecord,
     NetworkRecord,
     PortRecord,
@@ -21,7 +21,7 @@ from scheduler.records.networks import (
     SubnetPoolRecord,
     SubnetRecord,
 )
-from scheduler.records.qos import QosPolicyRecord
+from scheduler.records.network.qos import QosPolicyRecord
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import TransactionContext
 

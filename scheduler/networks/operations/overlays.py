@@ -18,7 +18,7 @@ from scheduler.networks.operations.fabric import bridges_of, cluster_fabric
 from scheduler.networks.operations.subnets import MTU_MAX, MTU_MIN
 from scheduler.networks.plan.networks import uplink_of
 from scheduler.pools.links import PoolLink, Pools
-from scheduler.records.networks import NetworkRecord
+from scheduler.records.network.networks import NetworkRecord
 
 VNI_FIRST: Final = 1 << 16
 """Lower ones are left to VXLAN devices that operators make by hand."""

@@ -16,7 +16,7 @@ from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.networks import ports
 from scheduler.records import store
-from scheduler.records.networks import AddressRecord, NetworkRecord, PortRecord, Protection, SubnetRecord
+from scheduler.records.network.networks import AddressRecord, NetworkRecord, PortRecord, Protection, SubnetRecord
 from scheduler.records.types import PoolRecord
 
 

@@ -21,8 +21,8 @@ from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
-from scheduler.records.balancers import CertificateRecord
-from scheduler.records.networks import RuleRecord
+from scheduler.records.network.balancers import CertificateRecord
+from scheduler.records.network.networks import RuleRecord
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.records.types import HostRecord
 from scheduler.sql.database import Database

@@ -13,16 +13,16 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.networks.layout import Layout, Port, read_layout
 from scheduler.networks.operations import routers
 from scheduler.networks.operations.host_routers import require_on_hosts
 from scheduler.networks.operations.notes import check_text
 from scheduler.records import store
-from scheduler.records.networks import FloatingIpRecord, PortForwardingRecord, PortRecord, RouterRecord
+from scheduler.records.network.networks import FloatingIpRecord, PortForwardingRecord, PortRecord, RouterRecord
 from scheduler.records.types import ServerRecord
+from scheduler.transactions import references
 from scheduler.transactions.operations import InUse
 
 FORWARDED_PORTS_MAX: Final = 16384

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from ipaddress import ip_interface
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.networks.addresses import parse_mac
 from scheduler.networks.errors import Unenforceable
-from scheduler.records.networks import NetworkRecord, PortRecord, Protection
+from scheduler.records.network.networks import NetworkRecord, PortRecord, Protection
 from scheduler.transactions.operations import InUse
 
 PAIRS_MAX: Final = 100

@@ -10,15 +10,15 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.networks import xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.operations.plain_bridges import is_plain_bridge
 from scheduler.networks.protection import policy_of
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord
-from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord
+from scheduler.records.network.qos import BandwidthLimitRecord, QosPolicyRecord
+from scheduler.transactions import references
 from scheduler.transactions.operations import InUse
 
 NUMBER_MAX: Final = (1 << 31) - 1

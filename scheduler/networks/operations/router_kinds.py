@@ -9,7 +9,7 @@ from scheduler.networks.errors import Unenforceable
 from scheduler.networks.operations import hosts
 from scheduler.networks.operations.fabric import cluster_fabric, is_libvirt_only
 from scheduler.pools.links import Pools
-from scheduler.records.networks import NetworkRecord
+from scheduler.records.network.networks import NetworkRecord
 
 
 def hosts_for(pools: Pools, *, on_hosts: bool) -> list[str]:

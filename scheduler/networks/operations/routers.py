@@ -15,7 +15,6 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.addresses import has_outer_gateway, parse_address, version_of
@@ -23,7 +22,7 @@ from scheduler.networks.errors import AddressTaken, PortInUse, SubnetExhausted
 from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout
 from scheduler.networks.operations.errors import InterfacesOverlap, NoRouter
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
@@ -34,6 +33,7 @@ from scheduler.records.networks import (
 )
 from scheduler.records.types import ServerRecord
 from scheduler.tasks import tasks
+from scheduler.transactions import quotas, references
 from scheduler.transactions.operations import InUse, TransactionContext, check_name
 
 FLOATING_MAX: Final = 250

@@ -14,7 +14,6 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from scheduler import quotas, references
 from scheduler.errors import RequestError
 from scheduler.networks import xcp_limits
 from scheduler.networks.errors import Unenforceable
@@ -24,8 +23,9 @@ from scheduler.networks.ports import DEFAULT_GROUP, check_group_count, checked_g
 from scheduler.networks.rules import NewRule as NewRule
 from scheduler.networks.rules import default_rules, meaning, new_rule
 from scheduler.records import store
-from scheduler.records.networks import PortRecord, Protection, RuleRecord, SecurityGroupRecord
+from scheduler.records.network.networks import PortRecord, Protection, RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
+from scheduler.transactions import quotas, references
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import InUse, TransactionContext, check_name, id_for_each

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from scheduler.drivers.networking import GuestDisk, GuestFacts, NicFacts, networking_of
 from scheduler.networks.layout import Layout, Port
 from scheduler.pools.links import Pools
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.transactions.display_names import displayed
 
 

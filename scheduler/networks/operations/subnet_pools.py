@@ -14,13 +14,13 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from scheduler import quotas
 from scheduler.errors import QuotaExceeded, RequestError
 from scheduler.networks.addresses import Block, parse_cidr
 from scheduler.networks.errors import SubnetExhausted
 from scheduler.networks.operations.notes import changed, check_text
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
+from scheduler.transactions import quotas
 from scheduler.transactions.operations import InUse, check_name
 
 PREFIXES_MAX: Final = 100

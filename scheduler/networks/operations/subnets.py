@@ -15,8 +15,7 @@ from typing import Any, Final, TypeVar
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import quotas, references
+from ringstead_common.messages import short
 from scheduler.drivers.network_plan import VNI_MAX
 from scheduler.errors import RequestError
 from scheduler.networks.addresses import (
@@ -36,7 +35,7 @@ from scheduler.networks.operations.notes import changed
 from scheduler.networks.ports import lock, release_addresses
 from scheduler.networks.xcp_limits import pool_kinds
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
@@ -46,6 +45,7 @@ from scheduler.records.networks import (
     RouterRecord,
     SubnetRecord,
 )
+from scheduler.transactions import quotas, references
 from scheduler.transactions.operations import InUse, TransactionContext, check_name
 
 VLAN_MAX: Final = 4094

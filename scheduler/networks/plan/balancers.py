@@ -10,7 +10,7 @@ from scheduler.networks.balancers import values
 from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
-from scheduler.records.balancers import ListenerRecord
+from scheduler.records.network.balancers import ListenerRecord
 
 
 def balancer_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterator[Balancer]:

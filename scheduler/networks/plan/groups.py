@@ -8,7 +8,7 @@ from scheduler.drivers.network_plan import Group
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.protection import plan_rule
-from scheduler.records.networks import RuleRecord
+from scheduler.records.network.networks import RuleRecord
 
 
 def group_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Group]:

@@ -16,7 +16,7 @@ from scheduler.networks.layout import Port, grouped
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.plan.servers import ServedServer
-from scheduler.records.guest_services import GuestServicesRecord
+from scheduler.records.compute.guest_services import GuestServicesRecord
 
 METADATA_BYTES_MAX: Final = 32 << 20
 """Half of what a call to a host can carry, so that user data cannot keep the plan from the hosts."""

@@ -14,7 +14,7 @@ from scheduler.networks.plan.guests import host_names
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.protection import protected
-from scheduler.records.networks import NetworkRecord, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, SubnetRecord
 
 ETHERNET_MTU: Final = 1500
 

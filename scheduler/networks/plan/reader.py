@@ -19,7 +19,8 @@ from scheduler.networks.layout import Layout, Port, grouped, read_forwardings, r
 from scheduler.networks.plan.records import PlanRecords, read_records, records_around
 from scheduler.networks.plan.servers import ServedServer, read_some_servers
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.caches.table_cache import TableCache
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
@@ -29,7 +30,6 @@ from scheduler.records.networks import (
     SecurityGroupRecord,
     SubnetRecord,
 )
-from scheduler.records.table_cache import TableCache
 from scheduler.records.tables import FIRST_BOOTS, REPORTED_ZONES, SERVERS
 from scheduler.sql.changes import KEYS_MAX, Changed, ChangeReader
 

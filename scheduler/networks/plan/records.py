@@ -16,9 +16,9 @@ from scheduler.networks.plan.servers import ServedServer, read_servers
 from scheduler.networks.ports import lock
 from scheduler.networks.protection import Limits, plan_limits
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord
-from scheduler.records.networks import NetworkRecord, SubnetRecord
-from scheduler.records.qos import BandwidthLimitRecord
+from scheduler.records.applications.databases import DatabaseRecord
+from scheduler.records.network.networks import NetworkRecord, SubnetRecord
+from scheduler.records.network.qos import BandwidthLimitRecord
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from scheduler.networks.layout import Port, grouped
 from scheduler.networks.plan.networks import subnet_part
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
-from scheduler.records.networks import PortForwardingRecord, RouterRecord
+from scheduler.records.network.networks import PortForwardingRecord, RouterRecord
 
 _DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 

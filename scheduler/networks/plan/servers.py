@@ -20,7 +20,7 @@ from scheduler.first_boot.metadata import Instance
 from scheduler.first_boot.servers import PENDING_SUFFIX
 from scheduler.networks.guest_services import GuestServices
 from scheduler.records import store
-from scheduler.records.networks import AddressRecord, PortRecord, SubnetRecord
+from scheduler.records.network.networks import AddressRecord, PortRecord, SubnetRecord
 from scheduler.records.tables import FIRST_BOOTS, REPORTED_ZONES, SERVERS
 from scheduler.sql.statements import Lookup
 

@@ -9,7 +9,7 @@ from enum import StrEnum
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.network_plan import NetworkPlan, version_of
 from scheduler.errors import RequestError

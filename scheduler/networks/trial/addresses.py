@@ -18,7 +18,7 @@ from scheduler.networks.addresses import Block, first_free, free_count, has_rang
 from scheduler.networks.operations import routers, subnet_pools, subnets
 from scheduler.networks.trial.drafts import Draft, Finding, PortDraft, SubnetDraft, Wiring
 from scheduler.networks.trial.present import PLANNED, Present
-from scheduler.records.networks import NetworkRecord, NetworkState, Protection, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, NetworkState, Protection, SubnetRecord
 
 ANY_ADDRESS: Final = "0.0.0.0"
 """Stands for an IPv4 address that is chosen later."""

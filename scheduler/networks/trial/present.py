@@ -10,14 +10,13 @@ from typing import Any, TypeVar
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.networks import nodes
 from scheduler.networks.guest_services import read_settings
 from scheduler.networks.layout import Layout, read_layout
 from scheduler.networks.trial.drafts import Wiring
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import (
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
@@ -25,6 +24,7 @@ from scheduler.records.networks import (
     SubnetPoolRecord,
     SubnetRecord,
 )
+from scheduler.transactions import references
 
 R = TypeVar("R")
 PLANNED = "planned:"

@@ -17,7 +17,7 @@ from scheduler.networks.operations.errors import NoRouter
 from scheduler.networks.trial.addresses import ANY_ADDRESS, AddressTrial, is_ipv4
 from scheduler.networks.trial.drafts import InterfaceDraft, LinkDraft, PortDraft
 from scheduler.networks.trial.present import PLANNED
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, RouterRecord, SubnetRecord
+from scheduler.records.network.networks import FloatingIpRecord, NetworkRecord, PortRecord, RouterRecord, SubnetRecord
 
 
 class RoutingTrial:

@@ -16,7 +16,7 @@ from scheduler.drivers.replication import LostRange
 from scheduler.pools.safety.disks import Safety, Trouble
 from scheduler.pools.safety.pool import PoolDisks
 from scheduler.pools.safety.words import counted, lost_text, utc_minute
-from scheduler.records.backups import BackupRecord
+from scheduler.records.volume.backups import BackupRecord
 
 REPAIR: Final = "ringstead volume ring repair"
 LOSSES_MAX: Final = 8

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
+from scheduler.answers.servers import ServerWork
 from scheduler.lifecycle.adoption.adopted_ports import add_switched_ports
 from scheduler.lifecycle.adoption.adoption_operations import adopt_vm, disown_server, find_vm
 from scheduler.networks.operations.hosts import is_switched
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord
 from scheduler.records.types import PoolRecord, ServerRecord, TaskState
-from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.servers import AdoptVm, DisownServer
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from scheduler.answers.servers import ServerWork
 from scheduler.first_boot.user_data import accept_user_data
 from scheduler.lifecycle.servers import change_operations as changes
-from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.server_changes import (
     ConfirmResize,
     EjectIso,

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from scheduler.answers.servers import ServerWork
 from scheduler.lifecycle.clones.request import clone_server
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.servers import CloneServer
 from scheduler.service.compute.servers import begin_work, built_server
 from scheduler.service.repeats import placed, repeatable

@@ -15,19 +15,19 @@ import structlog
 import trio
 from sqlalchemy import Connection, delete
 
-from scheduler import references
+from scheduler.answers.servers import ConsoleToken
 from scheduler.drivers.capabilities import SerialVerbs, console_verbs, serial_verbs
 from scheduler.drivers.hypervisor import Gone
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records import store
-from scheduler.records.console_tokens import ConsoleTokenRecord
+from scheduler.records.compute.console_tokens import ConsoleTokenRecord
 from scheduler.records.tables import CONSOLE_TOKENS
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.requests.answers.servers import ConsoleToken
 from scheduler.requests.guests import CreateConsoleToken, ShowConsoleLog
 from scheduler.service.compute.guest_text import plain_text
 from scheduler.service.service import Context, handles
 from scheduler.tasks.tools import Tools
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis
 
 log = structlog.get_logger("scheduler.consoles")

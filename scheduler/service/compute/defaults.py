@@ -14,14 +14,14 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.lifecycle.servers.new_server import DefaultNetwork, NewServer
 from scheduler.lifecycle.servers.server_networks import usual_networks
 from scheduler.networks.ports import NICS_MAX, NewNic
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord
+from scheduler.records.network.networks import NetworkRecord
+from scheduler.transactions import references
 
 
 def with_defaults(connection: Connection, wanted: NewServer, *, operator: bool) -> NewServer:

@@ -12,7 +12,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.lifecycle.servers.labels import KEYS_MAX, Labels, changed_metadata, check_description
 from scheduler.records import store

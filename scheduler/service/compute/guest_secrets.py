@@ -7,11 +7,11 @@ from contextlib import suppress
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.first_boot.servers import first_boot_of, forget_password, newest_first_boot
 from scheduler.records.types import ServerRecord
 from scheduler.requests.guests import ForgetPassword, ShowEncryptedPassword, ShowUserData
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext
 
 

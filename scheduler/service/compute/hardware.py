@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from scheduler.answers.servers import ServerWork
 from scheduler.drivers.virtual_hardware import hardware_verbs, why_unfit
 from scheduler.errors import RequestError
 from scheduler.lifecycle.servers.change_operations import Work
@@ -12,7 +13,6 @@ from scheduler.lifecycle.servers.creation_operations import ready_iso
 from scheduler.lifecycle.servers.hardware_choice import check_cpu_mode, check_upgraded
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.server_changes import ChangeCd, ChangeHardware, UpdateSecureBoot
 from scheduler.service.compute.servers import begin_work
 from scheduler.service.service import Context, handles

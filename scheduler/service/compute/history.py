@@ -7,12 +7,12 @@ from functools import partial
 
 from sqlalchemy import Connection, or_, select
 
+from scheduler.answers.projects import HistoryEntry
 from scheduler.lifecycle.backups.operations import queue_of
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import TASK_SERVERS, TASKS
 from scheduler.records.types import TaskRecord, VolumeRecord
-from scheduler.requests.answers.projects import HistoryEntry
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests.tasks import ListHistory
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.common import Uses

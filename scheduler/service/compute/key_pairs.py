@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from scheduler import references
 from scheduler.first_boot import certificates, keys
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.records import store
-from scheduler.records.first_boot import KeyPairRecord
+from scheduler.records.compute.first_boot import KeyPairRecord
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, SetKeyPair, ShowKeyPair
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext, check_name
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from scheduler import references
 from scheduler.lifecycle.servers.migrations import ServerMigration, abort_migration, read_migrations
 from scheduler.records.types import ServerRecord
 from scheduler.requests.servers import AbortMigration, ListMigrations
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from scheduler import references
+from scheduler.answers.servers import Preview
 from scheduler.errors import NoValidSr
 from scheduler.placement import reasons
 from scheduler.placement.request import VolumeRequest
@@ -15,11 +15,10 @@ from scheduler.placement.resources import zone_name
 from scheduler.pools.placement_requests import volume_request_of
 from scheduler.pools.zones import preferred_zone
 from scheduler.records.types import ServerRecord, VolumeRecord, VolumeState
-from scheduler.requests.answers.servers import Preview
 from scheduler.requests.servers import PreviewServer, PreviewVolume
 from scheduler.service.compute.servers import placement_report
 from scheduler.service.service import Context, handles
-from scheduler.transactions import operations
+from scheduler.transactions import operations, references
 
 _NO_OBSTACLE: Final = (reasons.CHOSEN, reasons.OUTWEIGHED, reasons.ZONE)
 

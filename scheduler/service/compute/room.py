@@ -14,8 +14,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import quotas, references
+from ringstead_common.messages import short
 from scheduler.claims.check import grown, resized
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import NoValidHost, NoValidSr, RequestError
@@ -29,12 +28,13 @@ from scheduler.placement.request import Policy, ServerRequest, VolumeRequest
 from scheduler.placement.trial import Growth, Trial
 from scheduler.pools.placement_requests import memory_claim_mib, move_request_of, request_of, volume_request_of
 from scheduler.records import store
-from scheduler.records.declaration import Quota
-from scheduler.records.quota_table import CLAIMED, COUNTED
+from scheduler.records.mapping.declaration import Quota
+from scheduler.records.quotas.quota_table import CLAIMED, COUNTED
 from scheduler.records.types import GroupRecord, ServerRecord, VolumeRecord
 from scheduler.requests.servers import CheckNeed, CheckRoom
 from scheduler.service.compute.servers import checked_server, offering_hosts
 from scheduler.service.service import Context, handles
+from scheduler.transactions import quotas, references
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_name, check_zone, ready_image
 
 NEEDS_MAX: Final = 20_000

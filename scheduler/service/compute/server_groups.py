@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
+from scheduler.answers.servers import GroupDetails
 from scheduler.lifecycle.servers import group_operations
 from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
     ServerRecord,
 )
-from scheduler.requests.answers.servers import GroupDetails
 from scheduler.requests.servers import (
     CreateGroup,
     DeleteGroup,

@@ -16,7 +16,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.servers import ImportBegun, ImportPlan, ServerDetails, ServerWork
 from scheduler.claims.check import check_project_quota
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.imports import ImportState, ImportVerbs, import_verbs
@@ -33,12 +33,11 @@ from scheduler.networks import ports
 from scheduler.networks.addresses import parse_mac
 from scheduler.networks.errors import MacTaken
 from scheduler.networks.operations import hosts as network_hosts
-from scheduler.parser_pool import run_parser
+from scheduler.parsing.parser_pool import run_parser
 from scheduler.pools.placement_requests import request_of
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState
-from scheduler.requests.answers.servers import ImportBegun, ImportPlan, ServerDetails, ServerWork
 from scheduler.requests.server_imports import BeginImport, EndImport, FindImportHost, PlanImport, UploadImport
 from scheduler.server_import import devices
 from scheduler.server_import.describer import describe_confined
@@ -51,6 +50,7 @@ from scheduler.service.service import Context, handles
 from scheduler.service.tasks import WAIT_S_MAX, await_claim
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.servers import BuildData
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis
 
 BUILD_S_MAX: Final = 300.0

@@ -12,7 +12,7 @@ from functools import partial
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.servers import PlacementReport, ServerDetails, ServerWork
 from scheduler.drivers.hypervisor import VmFacts
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import ErrorKind, RequestError, ServiceError
@@ -46,7 +46,6 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
-from scheduler.requests.answers.servers import PlacementReport, ServerDetails, ServerWork
 from scheduler.requests.servers import (
     AdoptServer,
     CreateServer,
@@ -78,7 +77,7 @@ from scheduler.service.server_details import (
 )
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
-from scheduler.transactions import operations
+from scheduler.transactions import operations, references
 from scheduler.transactions.operations import TransactionContext, known_zone
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from scheduler.answers.servers import ServerWork
 from scheduler.lifecycle.servers import change_operations as changes
-from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.servers import OffloadServer, UnshelveServer
 from scheduler.service.compute.servers import begin_work
 from scheduler.service.service import Context, handles

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.servers.labels import check_description
 from scheduler.records import store
-from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord
+from scheduler.records.applications.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord
 from scheduler.requests.databases import CreateDatabaseBackup, DeleteDatabaseBackup, ListDatabaseBackups
 from scheduler.service.database.changes import built_instance
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.databases import DatabaseDetails, Datastore
 from scheduler.errors import RequestError
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
@@ -19,9 +19,8 @@ from scheduler.managed_databases.datastores import ENGINES, find_datastore, unfi
 from scheduler.managed_databases.instances import Instance, ask_for, image_features, read_instance
 from scheduler.managed_databases.problems import is_held
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, DatabaseSource, DatabaseState, RepositoryRecord
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseSource, DatabaseState, RepositoryRecord
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.databases import DatabaseDetails, Datastore
 from scheduler.requests.base import InProject
 from scheduler.requests.databases import (
     CreateDatabase,
@@ -36,6 +35,7 @@ from scheduler.service.database import checks
 from scheduler.service.database.creation import add_instance
 from scheduler.service.database.details import describer
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
 

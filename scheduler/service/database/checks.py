@@ -10,8 +10,8 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
+from scheduler.answers.databases import LogicalDatabase, NewUser
 from scheduler.drivers.capabilities import program_verbs
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import ErrorKind, RequestError, ServiceError
@@ -20,12 +20,12 @@ from scheduler.managed_databases.datastores import DatabaseEngine
 from scheduler.managed_databases.guest_protocol import Add, Login
 from scheduler.managed_databases.repositories import Repositories
 from scheduler.records import store
-from scheduler.records.databases import DatabaseConfigurationRecord
-from scheduler.records.networks import AddressRecord, PortRecord, RouterRecord, SubnetRecord
+from scheduler.records.applications.databases import DatabaseConfigurationRecord
+from scheduler.records.network.networks import AddressRecord, PortRecord, RouterRecord, SubnetRecord
 from scheduler.records.types import FlavorRecord
-from scheduler.requests.answers.databases import LogicalDatabase, NewUser
 from scheduler.requests.servers import CheckRoom
 from scheduler.service.service import Context
+from scheduler.transactions import references
 
 MEMORY_MIB_MIN: Final = 512
 SIZE_BYTES_MIN: Final = 1 << 30

@@ -7,18 +7,18 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.databases import ConfigurationDetails
 from scheduler.lifecycle.servers.labels import check_description
 from scheduler.managed_databases.datastores import ENGINES, find_datastore
 from scheduler.managed_databases.instances import ask_for
 from scheduler.records import store
-from scheduler.records.databases import DatabaseConfigurationRecord as Configuration
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseConfigurationRecord as Configuration
+from scheduler.records.applications.databases import DatabaseRecord
 from scheduler.requests import databases as requests
-from scheduler.requests.answers.databases import ConfigurationDetails
 from scheduler.service.database.checks import checked_settings
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import InUse, TransactionContext, check_name

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from scheduler import references
+from scheduler.answers.databases import DatabaseUser, LogicalDatabase
 from scheduler.drivers.hypervisor import TryAgain
 from scheduler.errors import RequestError, ServiceError
 from scheduler.managed_databases import guest_protocol as guest
@@ -13,15 +13,15 @@ from scheduler.managed_databases.datastores import ENGINES, DatabaseEngine
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import A
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests import database_contents as requests
-from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase
 from scheduler.requests.base import InProject
 from scheduler.requests.databases import ShowDatabaseLog
 from scheduler.service.database import checks
 from scheduler.service.database.changes import built_instance
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext
 
 LOG_LINES_MAX: Final = 5000

@@ -10,7 +10,7 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.databases import DatabaseDetails
 from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.lifecycle.servers.needs import Need
@@ -23,17 +23,22 @@ from scheduler.networks.addresses import parse_address
 from scheduler.networks.ports import NewNic
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, DatabaseSource, RepositoryDescription, RepositoryRecord
-from scheduler.records.networks import AddressRecord, SubnetRecord
+from scheduler.records.applications.databases import (
+    DatabaseRecord,
+    DatabaseSource,
+    RepositoryDescription,
+    RepositoryRecord,
+)
+from scheduler.records.network.networks import AddressRecord, SubnetRecord
 from scheduler.records.origin import is_from_before_0_5
-from scheduler.records.volume_types import VolumeTypeRecord
-from scheduler.requests.answers.databases import DatabaseDetails
+from scheduler.records.volume.volume_types import VolumeTypeRecord
 from scheduler.requests.databases import CreateDatabase
 from scheduler.service.database import checks
 from scheduler.service.database.details import describer
 from scheduler.service.database.sources import find_source
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext, check_name, check_zone
 

@@ -9,14 +9,13 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.databases import DatabaseDetails, Datastore
 from scheduler.managed_databases.datastores import ENGINES, all_images, datastores, newest_fitting
 from scheduler.managed_databases.instances import read_instance
 from scheduler.managed_databases.problems import is_healthy, problems_of
 from scheduler.records import store
-from scheduler.records.databases import DatabasePart, DatabaseRecord, RepositoryRecord
+from scheduler.records.applications.databases import DatabasePart, DatabaseRecord, RepositoryRecord
 from scheduler.records.types import FlavorRecord
-from scheduler.requests.answers.databases import DatabaseDetails, Datastore
 from scheduler.requests.databases import (
     ListDatabaseParts,
     ListDatabaseRepositories,
@@ -27,6 +26,7 @@ from scheduler.requests.databases import (
 from scheduler.service.disk_safety import SafetyView
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.database_parts import all_parts, instance_of, parts_among
 from scheduler.transactions.display_names import displayed
 

@@ -10,15 +10,15 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
+from scheduler.answers.databases import FoundRepository
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, RepositoryRecord
-from scheduler.requests.answers.databases import FoundRepository
+from scheduler.records.applications.databases import DatabaseRecord, RepositoryRecord
 from scheduler.requests.databases import PurgeDatabaseRepository, RecoverDatabases
 from scheduler.service.database.checks import SCHEDULE, repositories_of
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import InUse, TransactionContext, WrongStateForThis, check_id, check_name
 
 

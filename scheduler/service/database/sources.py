@@ -10,7 +10,6 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.managed_databases.engine.backups import note_moments
 from scheduler.managed_databases.guest import call_guest
@@ -18,7 +17,7 @@ from scheduler.managed_databases.guest_protocol import JobKind, ReadStatus, Star
 from scheduler.managed_databases.instances import find_instance
 from scheduler.managed_databases.problems import is_healthy
 from scheduler.records import store
-from scheduler.records.databases import (
+from scheduler.records.applications.databases import (
     DatabaseBackupRecord,
     DatabaseBackupState,
     DatabaseSource,
@@ -27,6 +26,7 @@ from scheduler.records.databases import (
 from scheduler.requests.databases import CreateDatabase
 from scheduler.service.database.checks import repositories_of
 from scheduler.service.service import Context
+from scheduler.transactions import references
 from scheduler.transactions.operations import WrongStateForThis
 
 ARCHIVE_S_MAX: Final = 25.0

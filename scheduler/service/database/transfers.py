@@ -10,16 +10,16 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from scheduler.answers.databases import DatabaseTransfer
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.managed_databases import guest_protocol as guest
 from scheduler.managed_databases.datastores import ENGINES
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import A
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.applications.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests import database_transfers as requests
-from scheduler.requests.answers.databases import DatabaseTransfer
 from scheduler.requests.base import InProject
 from scheduler.service.database.changes import built_instance
 from scheduler.service.database.checks import repositories_of

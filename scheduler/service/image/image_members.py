@@ -13,17 +13,17 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, String, cast, select
 
-from ring.messages import short
+from ringstead_common.messages import short
+from scheduler.answers.images import ImageMember
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.records import store
 from scheduler.records.tables import IMAGES
 from scheduler.records.types import ImageRecord
-from scheduler.references import find_image
-from scheduler.requests.answers.images import ImageMember
 from scheduler.requests.images import AddImageMember, ListImageMembers, RemoveImageMember, SetImageMember
 from scheduler.service.image.images import own_image, visible_image
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import TransactionContext, check_name
+from scheduler.transactions.references import find_image
 
 MEMBERS_MAX: Final = 128
 STATUSES: Final = ("pending", "accepted", "rejected")

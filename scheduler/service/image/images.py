@@ -7,7 +7,8 @@ from typing import Any, get_args
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
+from scheduler.answers.images import ImageDetails, ImageWork
 from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.lifecycle.images.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
@@ -15,10 +16,8 @@ from scheduler.lifecycle.servers import snapshot_operations
 from scheduler.lifecycle.servers.hardware_choice import is_upgraded
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
-from scheduler.records.templates import data_images
+from scheduler.records.compute.templates import data_images
 from scheduler.records.types import FlavorRecord, ImageRecord, ServerRecord, Sharing, Visibility
-from scheduler.references import find_image, is_offered
-from scheduler.requests.answers.images import ImageDetails, ImageWork
 from scheduler.requests.images import (
     CaptureImage,
     CreateFlavor,
@@ -32,6 +31,7 @@ from scheduler.requests.images import (
 from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 from scheduler.transactions.operations import TransactionContext
+from scheduler.transactions.references import find_image, is_offered
 
 
 @handles(CreateFlavor)

@@ -15,8 +15,8 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import quotas
+from ringstead_common.messages import short
+from scheduler.answers.images import ImageFile
 from scheduler.drivers.limits import DISK_BYTES_MAX, check_image_bytes
 from scheduler.errors import ErrorKind, RequestError, SchedulerError, ServiceError
 from scheduler.images import receive
@@ -32,11 +32,11 @@ from scheduler.records.types import (
     Transfer,
     Visibility,
 )
-from scheduler.requests.answers.images import ImageFile
 from scheduler.requests.images import ActivateImage, DownloadImage, QueueImage, UpdateImage, UploadImage
 from scheduler.service.image.images import own_image, visible_image
 from scheduler.service.repeats import own_record, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import quotas
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_name
 

@@ -7,14 +7,14 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
+from scheduler.answers.images import TemplateDetails
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.pool_templates import PoolTemplateRecord
-from scheduler.requests.answers.images import TemplateDetails
+from scheduler.records.compute.pool_templates import PoolTemplateRecord
 from scheduler.requests.images import ListTemplates, SetTemplate
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, check_name
 
 PROJECTS_MAX: Final = 1000

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from ring.messages import short
-from scheduler import quotas
+from ringstead_common.messages import short
+from scheduler.answers.images import ImageWork
 from scheduler.drivers.limits import check_image_bytes
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.images import export, qemu
@@ -14,12 +14,12 @@ from scheduler.lifecycle.images.image_catalog import check_labels, firmware_name
 from scheduler.lifecycle.volumes.volume_operations import idle_volume, image_metadata_of
 from scheduler.records import store
 from scheduler.records.types import ImageRecord, ImageState, Visibility, VolumeRecord, VolumeState
-from scheduler.requests.answers.images import ImageWork
 from scheduler.requests.images import UploadVolume
 from scheduler.service.image.project_images import used_image_bytes
 from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.storage import VolumeUploadData
+from scheduler.transactions import quotas
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
+from scheduler.answers.hosts import AggregateDetails
 from scheduler.errors import RequestError
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.servers.labels import changed_metadata
 from scheduler.pools.zones import RecordedZones
-from scheduler.public_names import zone_label
 from scheduler.records import store
-from scheduler.records.aggregates import AggregateRecord
+from scheduler.records.infrastructure.aggregates import AggregateRecord
 from scheduler.records.types import HostRecord
-from scheduler.requests.answers.hosts import AggregateDetails
 from scheduler.requests.hosts import CreateAggregate, DeleteAggregate, ListAggregates, SetAggregate
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles

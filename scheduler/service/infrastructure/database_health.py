@@ -9,10 +9,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from scheduler.answers.databases import DatabaseDetails
 from scheduler.lifecycle.health.cloud import bounded
 from scheduler.lifecycle.health.facts import SUBJECTS_MAX
 from scheduler.lifecycle.health.report import CloudHealth, Concern
-from scheduler.requests.answers.databases import DatabaseDetails
 from scheduler.transactions.display_names import displayed
 
 _OF_BACKUPS: Final = ("database-archive", "database-backup")

@@ -9,6 +9,11 @@ from functools import partial
 
 from sqlalchemy import Connection
 
+from scheduler.answers.hosts import (
+    Drain,
+    Levelling,
+    PlannedMove,
+)
 from scheduler.drivers.hypervisor import Gone, Unreachable
 from scheduler.lifecycle.actions import level
 from scheduler.lifecycle.actions.drain import servers_on
@@ -18,11 +23,6 @@ from scheduler.lifecycle.failover.rejoining import keep_closed
 from scheduler.placement.moves import MovePlan
 from scheduler.records import store
 from scheduler.records.types import HostRecord, ServerRecord
-from scheduler.requests.answers.hosts import (
-    Drain,
-    Levelling,
-    PlannedMove,
-)
 from scheduler.requests.hosts import (
     DrainZone,
     EvacuateHost,

@@ -8,6 +8,8 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.answers.hosts import Drain, HostFencing, StrandedServer
+from scheduler.answers.servers import ServerWork
 from scheduler.bmc.login import BmcAddress, BmcError, BmcLogin
 from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import Gone, Unreachable, WrongState
@@ -19,11 +21,9 @@ from scheduler.lifecycle.failover.history import failovers
 from scheduler.lifecycle.failover.rejoining import KEPT_OUT, after_failure, note_failure
 from scheduler.lifecycle.servers.recovery import recovery_of
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
-from scheduler.records.host_failures import HostFailuresRecord
+from scheduler.records.infrastructure.bmcs import BmcRecord
+from scheduler.records.infrastructure.host_failures import HostFailuresRecord
 from scheduler.records.types import HostRecord, ServerRecord, TaskRecord
-from scheduler.requests.answers.hosts import Drain, HostFencing, StrandedServer
-from scheduler.requests.answers.servers import ServerWork
 from scheduler.requests.hosts import EvacuateServer, FenceHost, ForceHostDown, SetHostBmc, ShowHostFencing
 from scheduler.service.compute.servers import begin_work
 from scheduler.service.service import Context, handles

@@ -12,8 +12,8 @@ from sqlalchemy import Connection, Row, Table, select
 
 from scheduler.leases.attempts import CAUSE, HELD
 from scheduler.lifecycle.health.report import Concern
-from scheduler.records.alarms import AlarmRecord
-from scheduler.records.stacks import StackRecord
+from scheduler.records.applications.alarms import AlarmRecord
+from scheduler.records.applications.stacks import StackRecord
 from scheduler.records.store import TABLES
 from scheduler.stacks.engine.operations import way_on
 

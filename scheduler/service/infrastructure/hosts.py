@@ -8,19 +8,19 @@ from typing import Final
 
 from sqlalchemy import select
 
+from scheduler.answers.hosts import (
+    HostDetails,
+    HostState,
+    SwitchedHost,
+)
 from scheduler.drivers.hypervisor import HostFacts, HypervisorError
 from scheduler.errors import RequestError
 from scheduler.placement.resources import OVERCOMMIT_MAX, Host, zone_name
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
-from scheduler.records.host_failures import HostFailuresRecord
+from scheduler.records.infrastructure.host_failures import HostFailuresRecord
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import HostRecord
-from scheduler.requests.answers.hosts import (
-    HostDetails,
-    HostState,
-    SwitchedHost,
-)
 from scheduler.requests.hosts import (
     DisableHost,
     EnableHost,

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, select
 
 from scheduler.lifecycle.health.cloud import bounded
 from scheduler.lifecycle.health.report import CloudHealth, Concern
-from scheduler.records.machines import MachineRecord
+from scheduler.records.infrastructure.machines import MachineRecord
 from scheduler.records.tables import TABLES
 
 _REMEDY: Final = "see `ringstead machine log {}`, and try again"

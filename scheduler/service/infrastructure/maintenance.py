@@ -9,7 +9,9 @@ import shlex
 from dataclasses import replace
 from functools import partial
 
+from scheduler.answers.hosts import HostMaintenance, Returns
 from scheduler.drivers.replication import RING_SR, CopyState
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.actions.drain import maintenance_requests, servers_away, servers_on
 from scheduler.lifecycle.failover.fencing import CLOUD_PROJECT
 from scheduler.lifecycle.failover.rejoining import keep_closed
@@ -19,10 +21,8 @@ from scheduler.lifecycle.ring_upkeep.replacements import groups_of
 from scheduler.lifecycle.servers.cpu_limits import with_cpu_reasons
 from scheduler.networks.operations.fabric import fabric_status
 from scheduler.pools.links import Pools
-from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.types import HostRecord, ServerRecord
-from scheduler.requests.answers.hosts import HostMaintenance, Returns
 from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
 from scheduler.service.service import DEFAULT_PROJECT, Context, handles
 from scheduler.tasks import tasks

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
+from scheduler.answers.pools import ExerciseProgress, PoolCheck
 from scheduler.drivers.access import KnownHosts, access_verbs
 from scheduler.drivers.checks import CONNECTION, Finding, Status, check_verbs
 from scheduler.drivers.hypervisor import HypervisorError
@@ -24,12 +25,11 @@ from scheduler.pools import known_hosts
 from scheduler.records import store
 from scheduler.records.secrets import login_stamp
 from scheduler.records.types import ImageState, PoolRecord, SrRecord, TaskRecord, TaskState
-from scheduler.references import find_image
-from scheduler.requests.answers.pools import ExerciseProgress, PoolCheck
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.hosts import PoolCheckData
 from scheduler.transactions.operations import TransactionContext
+from scheduler.transactions.references import find_image
 
 WATCH_S: Final = 0.5
 

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
+from scheduler.answers.pools import Finding, NetworkDetails, PoolDetails, Reconciled
 from scheduler.drivers.access import KnownHosts, access_verbs, parse_fingerprint, without_label
 from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.drivers.table import is_own_nodes
@@ -25,11 +26,10 @@ from scheduler.pools import known_hosts
 from scheduler.pools.placement_requests import parse_zone
 from scheduler.pools.zones import forget_zones
 from scheduler.records import store
-from scheduler.records.host_failures import HostFailuresRecord
-from scheduler.records.pool_notes import forget_notes
+from scheduler.records.infrastructure.host_failures import HostFailuresRecord
+from scheduler.records.infrastructure.pool_notes import forget_notes
 from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SnapshotRecord, SrRecord, VolumeRecord
-from scheduler.requests.answers.pools import Finding, NetworkDetails, PoolDetails, Reconciled
 from scheduler.requests.pools import AddPool, ListPoolNetworks, ListPools, Reconcile, RemovePool, SetPool
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles

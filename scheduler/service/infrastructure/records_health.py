@@ -8,10 +8,10 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import quotas
 from scheduler.lifecycle.health.report import Concern
-from scheduler.records import project_bytes
+from scheduler.records.quotas import project_bytes
 from scheduler.sql import space
+from scheduler.transactions import quotas
 
 SQLITE_BYTES_MAX: Final = 1 << 30
 """Beyond it everything still works, but a takeover can take minutes. Release 0.4 can't copy such a database."""

@@ -16,9 +16,9 @@ from typing import Final
 import trio
 from sqlalchemy import Connection, func, select
 
-from scheduler import quotas
-from scheduler.records import project_bytes, store
-from scheduler.records.stacks import DeletedStackRecord, StackEventRecord
+from scheduler.records import store
+from scheduler.records.applications.stacks import DeletedStackRecord, StackEventRecord
+from scheduler.records.quotas import project_bytes
 from scheduler.records.tables import TASKS
 from scheduler.records.types import TaskState
 from scheduler.sql import space
@@ -28,6 +28,7 @@ from scheduler.tasks import tasks
 from scheduler.tasks.holds import NEVER_S
 from scheduler.tasks.task_kinds import kind_of
 from scheduler.tasks.tools import Tools
+from scheduler.transactions import quotas
 
 SPACE_S: Final = 10.0
 HISTORY_S: Final = 60.0

@@ -5,16 +5,15 @@ No answer waits for a host.
 
 from __future__ import annotations
 
-from scheduler import references
+from scheduler.answers.hosts import HostDetails, HostStats, ResourceStats, ServerStats, StorageUsage
 from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
 from scheduler.lifecycle.metrics.histories import Histories
 from scheduler.lifecycle.metrics.history import L, Series
 from scheduler.lifecycle.metrics.points import Subject
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
+from scheduler.records.network.balancers import BalancerRecord
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, VolumeRecord
-from scheduler.requests.answers.hosts import HostDetails, HostStats, ResourceStats, ServerStats, StorageUsage
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.servers import SummarizeServers
 from scheduler.requests.stats import (
@@ -32,6 +31,7 @@ from scheduler.requests.stats import (
 from scheduler.requests.storage import ListStorage
 from scheduler.service.server_details import stall_of
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 
 
 def _server_stats(context: Context, server: ServerRecord, host: str) -> ServerStats:

@@ -6,19 +6,19 @@ from collections.abc import Iterable
 
 from sqlalchemy import Connection
 
-from scheduler.errors import RequestError
-from scheduler.lifecycle.health.report import CloudLoss
-from scheduler.pools.zones import RecordedZones
-from scheduler.records import store
-from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
-from scheduler.requests.answers.hosts import (
+from scheduler.answers.hosts import (
     GroupWithoutZone,
     HostDetails,
     RoomWithoutZone,
     ZoneDetails,
     ZoneSummary,
 )
-from scheduler.requests.answers.servers import ServerDetails
+from scheduler.answers.servers import ServerDetails
+from scheduler.errors import RequestError
+from scheduler.lifecycle.health.report import CloudLoss
+from scheduler.pools.zones import RecordedZones
+from scheduler.records import store
+from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.requests.hosts import (
     EnableZone,
     ListZones,

@@ -14,16 +14,16 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import installer_protocol as protocol
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import Call, Caller, Leave, Order, Reply
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Call, Caller, Leave, Order, Reply
 from scheduler.metal import check_report, installers
 from scheduler.metal.installers import DISMISSAL, Fleet
 from scheduler.metal.machines import change_check
 from scheduler.metal.recognition import owner_of, same_uuid
-from scheduler.parser_pool import run_linear_parser
+from scheduler.parsing.parser_pool import run_linear_parser
 from scheduler.records import store
-from scheduler.records.machines import InstallerRecord, MachinePortRecord, MachineRecord, MachineState
+from scheduler.records.infrastructure.machines import InstallerRecord, MachinePortRecord, MachineRecord, MachineState
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.requests.machines import ChooseBoot, InstallerCall

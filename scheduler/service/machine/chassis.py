@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.machines import ChassisRecord, MachineRecord
+from scheduler.records.infrastructure.machines import ChassisRecord, MachineRecord
 from scheduler.requests.machine_parts import CreateChassis, DeleteChassis, EditChassis, ListChassis
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles

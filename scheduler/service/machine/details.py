@@ -8,15 +8,15 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.installer_protocol import Report
+from scheduler.answers.machines import MachineDetails, MachineWork, Newcomer
+from scheduler.formats.installer_protocol import Report
 from scheduler.metal import check_report
 from scheduler.metal.installers import DISMISSAL, Fleet
 from scheduler.metal.machines import find_machine
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
-from scheduler.records.machines import InstallerRecord, MachineRecord
+from scheduler.records.infrastructure.bmcs import BmcRecord
+from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
 from scheduler.records.types import ImageRecord, TaskRecord
-from scheduler.requests.answers.machines import MachineDetails, MachineWork, Newcomer
 from scheduler.requests.machines import ListMachines, ListNewcomers, ShowMachine, ShowMachineLog
 from scheduler.service.service import Context, handles
 from scheduler.tasks import holds

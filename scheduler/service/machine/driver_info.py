@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.errors import RequestError
-from scheduler.records.bmcs import BmcRecord
+from scheduler.records.infrastructure.bmcs import BmcRecord
 
 MASK: Final = "******"
 KEYS: Final = {

@@ -8,7 +8,8 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
+from scheduler.answers.machines import MachineDetails
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.lifecycle.failover import bmcs
@@ -19,8 +20,8 @@ from scheduler.metal.machines import change_machine, find_machine
 from scheduler.metal.power import last_nonce, site_of
 from scheduler.metal.recognition import check_mac
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
-from scheduler.records.machines import (
+from scheduler.records.infrastructure.bmcs import BmcRecord
+from scheduler.records.infrastructure.machines import (
     DRIVERS,
     FAKE_DRIVER,
     MANUAL_DRIVER,
@@ -29,7 +30,6 @@ from scheduler.records.machines import (
     MachineState,
 )
 from scheduler.records.types import HostRecord
-from scheduler.requests.answers.machines import MachineDetails
 from scheduler.requests.machines import AddMachine, DeleteMachine, ManageMachine, SetMachine
 from scheduler.service.machine.details import machine_details
 from scheduler.service.repeats import repeatable

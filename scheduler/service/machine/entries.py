@@ -15,12 +15,12 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
-from scheduler.records.machines import DRIVERS, FAKE_DRIVER, ChassisRecord, MachineRecord, MachineState
+from scheduler.records.infrastructure.bmcs import BmcRecord
+from scheduler.records.infrastructure.machines import DRIVERS, FAKE_DRIVER, ChassisRecord, MachineRecord, MachineState
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.requests.machine_parts import CreateMachineEntry, EditMachineEntry
 from scheduler.service.machine import driver_info

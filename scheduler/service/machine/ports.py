@@ -10,13 +10,12 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.networks.addresses import parse_mac
 from scheduler.records import store
-from scheduler.records.machines import MachinePortRecord, MachineRecord
-from scheduler.records.networks import PortRecord
+from scheduler.records.infrastructure.machines import MachinePortRecord, MachineRecord
+from scheduler.records.network.networks import PortRecord
 from scheduler.requests.machine_parts import (
     AttachMachineVif,
     CreateMachinePort,
@@ -29,6 +28,7 @@ from scheduler.service.machine.chassis import ATTRIBUTES_LOCK, bounded, if_exist
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 from scheduler.tasks.tasks import open_task
+from scheduler.transactions import references
 from scheduler.transactions.operations import Busy, InUse, TransactionContext
 
 VIF: Final = "vif"

@@ -10,15 +10,15 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
+from scheduler.answers.machines import MachineDetails
 from scheduler.bmc.login import BmcLogin
 from scheduler.errors import RequestError
 from scheduler.metal.installers import RUNNING_S, Fleet
 from scheduler.metal.machines import change_machine, find_machine, is_uefi, login_of
 from scheduler.metal.power import check_known, stop_if_allowed
 from scheduler.records import store
-from scheduler.records.machines import FAKE_DRIVER, InstallerRecord, MachineRecord
-from scheduler.requests.answers.machines import MachineDetails
+from scheduler.records.infrastructure.machines import FAKE_DRIVER, InstallerRecord, MachineRecord
 from scheduler.requests.machines import PowerMachine, SetBootDevice, ShowBootDevice
 from scheduler.service.machine.details import machine_details
 from scheduler.service.service import Context, handles

@@ -12,8 +12,8 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
+from scheduler.answers.machines import JoinPlan, MachineDetails
 from scheduler.bmc.login import BmcLogin
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import Guest, check_hostname, hostname_for
@@ -29,10 +29,9 @@ from scheduler.metal.power import check_known, site_of
 from scheduler.metal.tasks import marks
 from scheduler.networks.layout import read_port
 from scheduler.records import store
-from scheduler.records.machines import FAKE_DRIVER, MachineRecord, MachineState, NodeSetup
-from scheduler.records.networks import PortRecord
+from scheduler.records.infrastructure.machines import FAKE_DRIVER, MachineRecord, MachineState, NodeSetup
+from scheduler.records.network.networks import PortRecord
 from scheduler.records.types import ImageRecord, ServerRecord, SrRecord, TaskRecord, TaskState, VolumeRecord
-from scheduler.requests.answers.machines import JoinPlan, MachineDetails
 from scheduler.requests.machines import (
     BOOT_MINUTES_MAX,
     AbortMachine,
@@ -49,6 +48,7 @@ from scheduler.service.service import Context, handles
 from scheduler.tasks import holds, tasks
 from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
 from scheduler.tasks.task_data.machines import CheckData, Earlier, MachineData
+from scheduler.transactions import references
 from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis
 
 State = MachineState

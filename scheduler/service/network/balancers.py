@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import BalancerDetails
 from scheduler.drivers.fabric import BalancerStatus, FabricStatus
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.networks import host_limits, ports
@@ -29,7 +29,7 @@ from scheduler.networks.operations.balancer_parts import Editor, with_settings
 from scheduler.networks.operations.fabric import cluster_fabric, fabric_status, host_count
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.balancers import (
+from scheduler.records.network.balancers import (
     PART_KINDS,
     BalancerRecord,
     ListenerRecord,
@@ -38,9 +38,8 @@ from scheduler.records.balancers import (
     MonitorRecord,
     Part,
 )
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
+from scheduler.records.network.networks import FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
 from scheduler.records.types import HostRecord
-from scheduler.requests.answers.networks import BalancerDetails
 from scheduler.requests.balancers import (
     AddListener,
     AddMemberPool,
@@ -65,6 +64,7 @@ from scheduler.requests.base import InProject
 from scheduler.service.network.routers import HOST_PROBLEM
 from scheduler.service.repeats import each_id, id_of, part_of, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext
 

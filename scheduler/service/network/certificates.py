@@ -6,17 +6,17 @@ from datetime import UTC, datetime
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import CertificateDetails
 from scheduler.errors import RequestError
 from scheduler.networks import ports
 from scheduler.networks.balancers.certificates import BadCertificate, parse_apart
 from scheduler.networks.balancers.configuration import read_configurations
 from scheduler.records import store
-from scheduler.records.balancers import CertificateRecord
-from scheduler.requests.answers.networks import CertificateDetails
+from scheduler.records.network.balancers import CertificateRecord
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import InUse, TransactionContext
 

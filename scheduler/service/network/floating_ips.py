@@ -7,20 +7,19 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import (
+    FloatingIpDetails,
+    ForwardingDetails,
+    RouterDetails,
+)
 from scheduler.networks import ports
 from scheduler.networks.layout import Layout, Port, grouped, read_router_layout
 from scheduler.networks.operations import keeper, routers
 from scheduler.networks.operations.notes import annotate
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import FloatingIpRecord, NetworkRecord
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.networks import (
-    FloatingIpDetails,
-    ForwardingDetails,
-    RouterDetails,
-)
 from scheduler.requests.routers import (
     AttachFloatingIp,
     CreateFloatingIp,
@@ -33,6 +32,7 @@ from scheduler.service.network.lists import candidates
 from scheduler.service.network.routers import router_reader
 from scheduler.service.repeats import applied, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import InUse, TransactionContext
 
 

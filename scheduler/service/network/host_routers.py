@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import RouterWork
 from scheduler.networks import ports
 from scheduler.networks.operations import host_routers, hosts, port_forwarding
 from scheduler.records import store
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord, PortRecord, RouterRecord
-from scheduler.requests.answers.networks import RouterWork
+from scheduler.records.network.networks import (
+    FloatingIpRecord,
+    NetworkRecord,
+    PortForwardingRecord,
+    PortRecord,
+    RouterRecord,
+)
 from scheduler.requests.routers import (
     AddPortForwarding,
     AddRouterPort,
@@ -22,6 +27,7 @@ from scheduler.service.network.nics import nic_task, pluggable_server, require_f
 from scheduler.service.network.routers import change_on_hosts, require_reach
 from scheduler.service.repeats import id_of, part_of, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext
 
 

@@ -16,11 +16,11 @@ from typing import Any, Final, TypeVar
 from sqlalchemy import Connection, Index
 from sqlalchemy.schema import ColumnCollectionConstraint
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.networks.layout import grouped
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     AddressRecord,
     NetworkRecord,
     PortRecord,

@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from scheduler.answers.networks import NetworkDetails, SubnetDetails
 from scheduler.errors import RequestError
 from scheduler.networks.operations import keeper, security_groups
-from scheduler.records.networks import NetworkRecord, PortRecord, RuleRecord, SecurityGroupRecord, SubnetRecord
-from scheduler.requests.answers.networks import NetworkDetails, SubnetDetails
+from scheduler.records.network.networks import NetworkRecord, PortRecord, RuleRecord, SecurityGroupRecord, SubnetRecord
 from scheduler.requests.base import Request
 from scheduler.requests.network_batches import (
     AddRulesToGroups,

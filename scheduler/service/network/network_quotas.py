@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from scheduler import quotas
+from scheduler.answers.projects import NetworkQuota
 from scheduler.errors import RequestError
 from scheduler.networks import ports
 from scheduler.records import store
-from scheduler.records.networks import NetworkQuotaRecord
-from scheduler.records.quota_table import OF_RECORDS
-from scheduler.requests.answers.projects import NetworkQuota
+from scheduler.records.network.networks import NetworkQuotaRecord
+from scheduler.records.quotas.quota_table import OF_RECORDS
 from scheduler.requests.projects import ListNetworkQuotas, SetNetworkQuota, ShowNetworkQuota
 from scheduler.service.service import Context, handles
+from scheduler.transactions import quotas
 from scheduler.transactions.operations import TransactionContext, check_name
 
 

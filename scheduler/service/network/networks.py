@@ -8,8 +8,8 @@ from ipaddress import ip_address
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import quotas, references
+from ringstead_common.messages import short
+from scheduler.answers.networks import NetworkDetails, NetworkOffer, NetworkUser, SubnetDetails
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.networks import nodes, ports
@@ -22,8 +22,8 @@ from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.networks.xcp_limits import pool_kinds
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import (
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
@@ -33,7 +33,6 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.networks import NetworkDetails, NetworkOffer, NetworkUser, SubnetDetails
 from scheduler.requests.networks import (
     CreateNetwork,
     CreateProjectNetwork,
@@ -48,6 +47,7 @@ from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import repeatable, task_id_of
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.networks import VlanData
+from scheduler.transactions import quotas, references
 from scheduler.transactions.database_parts import check_backups_go_on
 from scheduler.transactions.display_names import names_for
 from scheduler.transactions.operations import InUse, TransactionContext

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
+from scheduler.answers.networks import NicWork
 from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.errors import RequestError
 from scheduler.first_boot.devices import tag_devices
@@ -15,12 +15,11 @@ from scheduler.networks.layout import read_own_layout
 from scheduler.networks.operations import hosts
 from scheduler.networks.operations.status import guests_of, status_of
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     PortRecord,
     RouterRecord,
 )
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.requests.answers.networks import NicWork
 from scheduler.requests.networks import (
     AddCard,
     RemoveCard,
@@ -29,6 +28,7 @@ from scheduler.service.repeats import part_of, repeatable, task_id_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.networks import NicData
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, idle_server
 
 

@@ -7,13 +7,13 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.answers.networks import NodePorts
 from scheduler.errors import RequestError
 from scheduler.networks import nodes, ports
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.nodes import PortPolicy
 from scheduler.networks.operations import keeper
 from scheduler.networks.operations.fabric import cluster_fabric, fabric_status
-from scheduler.requests.answers.networks import NodePorts
 from scheduler.requests.ports import SetNodePorts, ShowNodePorts
 from scheduler.service.service import Context, handles
 

@@ -9,7 +9,7 @@ from functools import partial
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import PortDetails
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.networks import ports, xcp_limits
@@ -20,8 +20,8 @@ from scheduler.networks.operations.notes import annotate, changed, check_text, t
 from scheduler.networks.operations.status import guests_of
 from scheduler.networks.protection import protection_of
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import (
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
@@ -31,11 +31,11 @@ from scheduler.records.networks import (
     RouterRecord,
 )
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.networks import PortDetails
 from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePort
 from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import InUse, TransactionContext
 
 

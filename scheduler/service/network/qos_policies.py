@@ -12,14 +12,13 @@ from typing import TypeVar
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
+from scheduler.answers.networks import QosPolicyDetails
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.operations import keeper, qos
 from scheduler.networks.operations.notes import annotate, changed, check_text
 from scheduler.records import store
-from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
-from scheduler.requests.answers.networks import QosPolicyDetails
+from scheduler.records.network.qos import BandwidthLimitRecord, QosPolicyRecord
 from scheduler.requests.base import InProject
 from scheduler.requests.qos_policies import (
     AddBandwidthLimit,
@@ -35,6 +34,7 @@ from scheduler.requests.qos_policies import (
 from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import applied, part_of, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, check_name
 
 A = TypeVar("A")

@@ -14,7 +14,12 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import (
+    Gateway,
+    RouterAddress,
+    RouterDetails,
+    RouterWork,
+)
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
@@ -30,15 +35,8 @@ from scheduler.networks.operations.fabric import fabric_status, host_count
 from scheduler.networks.operations.notes import annotate, changed
 from scheduler.networks.operations.status import guests_of
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord, RouterRecord, SubnetRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord, RouterRecord, SubnetRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState
-from scheduler.references import find_image
-from scheduler.requests.answers.networks import (
-    Gateway,
-    RouterAddress,
-    RouterDetails,
-    RouterWork,
-)
 from scheduler.requests.routers import (
     AddRouterSubnet,
     CheckRouter,
@@ -55,8 +53,10 @@ from scheduler.service.repeats import applied, part_of, placed, repeatable, task
 from scheduler.service.server_details import server_details, with_silence
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
+from scheduler.transactions import references
 from scheduler.transactions.display_names import displayed, names_for
 from scheduler.transactions.operations import InUse, TransactionContext, check_name
+from scheduler.transactions.references import find_image
 
 NOT_RUNNING: Final = "no host runs it"
 HOST_PROBLEM: Final = "a host cannot set it up; an administrator sees why"

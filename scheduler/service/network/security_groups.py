@@ -8,14 +8,13 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import RuleDetails, SecurityGroupDetails
 from scheduler.networks import ports, xcp_limits
 from scheduler.networks.operations import keeper, security_groups
 from scheduler.networks.operations.notes import annotate, changed, touch
 from scheduler.records import store
-from scheduler.records.networks import RuleRecord, SecurityGroupRecord
+from scheduler.records.network.networks import RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
-from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
 from scheduler.requests.security_groups import (
     AddRule,
     AddRules,
@@ -31,6 +30,7 @@ from scheduler.requests.security_groups import (
 from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import applied, each_id, part_of, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.display_names import displayed
 from scheduler.transactions.operations import TransactionContext, check_name
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.networks import ports
 from scheduler.networks.operations import subnet_pools
 from scheduler.networks.operations.notes import annotate, changed, check_text
-from scheduler.records.networks import SubnetPoolRecord
+from scheduler.records.network.networks import SubnetPoolRecord
 from scheduler.requests.networks import CreateSubnetPool, DeleteSubnetPool, ListSubnetPools, UpdateSubnetPool
 from scheduler.service.network.lists import candidates
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext
 
 

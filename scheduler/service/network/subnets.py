@@ -7,18 +7,17 @@ from functools import partial
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.networks import SubnetDetails
 from scheduler.networks import ports
 from scheduler.networks.layout import grouped
 from scheduler.networks.operations import keeper, routers, subnets
 from scheduler.networks.operations.notes import annotate, rename
 from scheduler.records import store
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     NetworkRecord,
     RouterRecord,
     SubnetRecord,
 )
-from scheduler.requests.answers.networks import SubnetDetails
 from scheduler.requests.networks import (
     CreateSubnet,
     DeleteSubnet,
@@ -29,6 +28,7 @@ from scheduler.service.network.lists import candidates
 from scheduler.service.network.networks import created_subnet, subnet_details, visible_networks
 from scheduler.service.repeats import applied, repeatable
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 from scheduler.transactions.database_parts import check_backups_go_on
 from scheduler.transactions.operations import TransactionContext
 

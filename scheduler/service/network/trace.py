@@ -7,7 +7,6 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from scheduler import references
 from scheduler.drivers.fabric import fabric_of
 from scheduler.errors import RequestError
 from scheduler.networks import ports
@@ -15,11 +14,12 @@ from scheduler.networks.operations.plan_source import RecordedPlan
 from scheduler.networks.trace.values import Scene, Trace, parse_target
 from scheduler.networks.trace.walk import trace
 from scheduler.records import store
-from scheduler.records.balancers import BalancerRecord
-from scheduler.records.networks import NetworkRecord, PortRecord, RouterRecord, SecurityGroupRecord
+from scheduler.records.network.balancers import BalancerRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord, RouterRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.ports import TraceConnection
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 
 _NO_TRACE = "a trace follows only the networks of libvirt hosts"
 

@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from ring.messages import short
-from scheduler import quotas
+from ringstead_common.messages import short
+from scheduler.answers.stacks import StackSummary
 from scheduler.errors import RequestError
 from scheduler.lifecycle.observed.missing import look_for_missing
 from scheduler.records import store
-from scheduler.records.stacks import (
+from scheduler.records.applications.stacks import (
     CHECK,
     CREATE,
     DELETE,
@@ -23,7 +23,6 @@ from scheduler.records.stacks import (
     Actor,
     StackRecord,
 )
-from scheduler.requests.answers.stacks import StackSummary
 from scheduler.requests.base import InProject
 from scheduler.requests.stacks import (
     CONSENT_TAG,
@@ -44,6 +43,7 @@ from scheduler.stacks.engine.operations import Operations, cancel_reason, is_win
 from scheduler.stacks.hot.definition import Identity
 from scheduler.stacks.redaction import description_of
 from scheduler.stacks.state import add_source
+from scheduler.transactions import quotas
 from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis, check_name
 
 TAG_COUNT_MAX: Final = 100

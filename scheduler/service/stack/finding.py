@@ -10,11 +10,11 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from ring.messages import short
-from scheduler import references
+from ringstead_common.messages import short
+from scheduler.answers.stacks import StackSummary
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.stacks import (
+from scheduler.records.applications.stacks import (
     COMPLETE,
     CREATE,
     DELETE,
@@ -23,10 +23,10 @@ from scheduler.records.stacks import (
     StackRecord,
     StackResourceRecord,
 )
-from scheduler.requests.answers.stacks import StackSummary
 from scheduler.service.service import Context
 from scheduler.stacks.engine.events import usual_reason
 from scheduler.stacks.state import Node, Tree
+from scheduler.transactions import references
 
 _NAME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
 

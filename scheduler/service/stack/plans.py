@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from scheduler.loop_turns import in_turns
+from ringstead_common.loop_turns import in_turns
+from scheduler.answers.stack_plans import StackPlan
 from scheduler.records import store
-from scheduler.records.stacks import SUSPEND, StackRecord
-from scheduler.requests.answers.stack_plans import StackPlan
+from scheduler.records.applications.stacks import SUSPEND, StackRecord
 from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
 from scheduler.requests.stacks import has_consent
 from scheduler.service.service import Context, handles

@@ -16,10 +16,17 @@ from typing import Any
 
 from sqlalchemy import Connection, func, select
 
+from scheduler.answers.scaling_stacks import ScalingStack
+from scheduler.answers.stacks import (
+    StackDetails,
+    StackDocuments,
+    StackOutput,
+    StackResource,
+    StackSummary,
+)
 from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.records import store
-from scheduler.records.secrets import SecretUnreadable
-from scheduler.records.stacks import (
+from scheduler.records.applications.stacks import (
     COMPLETE,
     FAILED,
     DeletedStackRecord,
@@ -27,14 +34,7 @@ from scheduler.records.stacks import (
     StackRecord,
     StackResourceRecord,
 )
-from scheduler.requests.answers.scaling_stacks import ScalingStack
-from scheduler.requests.answers.stacks import (
-    StackDetails,
-    StackDocuments,
-    StackOutput,
-    StackResource,
-    StackSummary,
-)
+from scheduler.records.secrets import SecretUnreadable
 from scheduler.requests.base import Request, Resource
 from scheduler.requests.stacks import (
     FindStack,

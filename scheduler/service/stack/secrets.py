@@ -12,10 +12,10 @@ from typing import Final
 
 from sqlalchemy import Connection, null, select
 
+from scheduler.answers.networks import SecretContainer, StackSecret
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records import store
-from scheduler.records.stacks import StackRecord, StackResourceRecord
-from scheduler.requests.answers.networks import SecretContainer, StackSecret
+from scheduler.records.applications.stacks import StackRecord, StackResourceRecord
 from scheduler.requests.certificates import ListSecretContainers, ReadStackSecret, ShowStackSecret
 from scheduler.service.service import Context, handles
 from scheduler.service.stack.sources import refuse_restricted

@@ -6,7 +6,7 @@ A cleared hook and a mark steer work that may have an administrator's rights, so
 from __future__ import annotations
 
 from scheduler.records import store
-from scheduler.records.stacks import CHECK, COMPLETE, FAILED, StackResourceRecord
+from scheduler.records.applications.stacks import CHECK, COMPLETE, FAILED, StackResourceRecord
 from scheduler.requests.stacks import MarkStackResource, SignalStackResource, SignalWithSecret
 from scheduler.service.service import Context, handles
 from scheduler.service.stack.changes import require_idle

@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from functools import partial, wraps
 from typing import Any, Final, TypeVar
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.loop_turns import in_turns
-from scheduler.records.stack_source import StackSource
-from scheduler.records.stacks import StackRecord
+from scheduler.records.applications.stack_source import StackSource
+from scheduler.records.applications.stacks import StackRecord
 from scheduler.requests.base import A, Request
 from scheduler.service.service import Context
 from scheduler.stacks.catalog import resource_types

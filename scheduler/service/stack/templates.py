@@ -6,9 +6,9 @@ import inspect
 from collections.abc import Mapping
 from typing import Any
 
+from scheduler.answers.stack_templates import ResourceTypeDetails, TemplateReport, TemplateVersion
 from scheduler.errors import RequestError
-from scheduler.records.stack_source import StackSource
-from scheduler.requests.answers.stack_templates import ResourceTypeDetails, TemplateReport, TemplateVersion
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.requests.stack_templates import ListResourceTypes, ListTemplateVersions, ValidateTemplate
 from scheduler.service.service import Context, handles
 from scheduler.stacks.catalog import resource_types

@@ -10,7 +10,8 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.servers import ServerWork
+from scheduler.answers.storage import BackupWork, Protection, Scan, ScheduleDetails, VolumeWork
 from scheduler.backups import policy
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.errors import RequestError, SchedulerError
@@ -20,11 +21,9 @@ from scheduler.lifecycle.backups.operations import Source
 from scheduler.managed_databases.problems import problems_of
 from scheduler.networks.operations.hosts import check_unmanaged
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
-from scheduler.records.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.applications.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord, VolumeState
-from scheduler.requests.answers.servers import ServerWork
-from scheduler.requests.answers.storage import BackupWork, Protection, Scan, ScheduleDetails, VolumeWork
+from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 from scheduler.requests.backups import (
     CreateBackup,
     CreateSchedule,
@@ -48,6 +47,7 @@ from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
 from scheduler.service.volume.volumes import created_volume, volume_details
+from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, check_zone
 
 

@@ -15,8 +15,8 @@ from scheduler.lifecycle.observed.missing import find_missing
 from scheduler.lifecycle.observed.repair import POLL_TIMEOUT_S
 from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.records import store
-from scheduler.records.backups import SourceKind
 from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.records.volume.backups import SourceKind
 from scheduler.requests.backups import CheckForLosses, RestoreLost
 from scheduler.service.service import Context, handles
 from scheduler.tasks import tasks

@@ -8,8 +8,8 @@ from typing import Final
 from scheduler.drivers.limits import check_disk_limits
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.volume_limits import QosSpecRecord, TypeLimitsRecord
-from scheduler.records.volume_types import VolumeTypeRecord
+from scheduler.records.volume.volume_limits import QosSpecRecord, TypeLimitsRecord
+from scheduler.records.volume.volume_types import VolumeTypeRecord
 from scheduler.requests.storage import AssociateQosSpec, DeleteQosSpec, DisassociateQosSpec, ListQosSpecs, SetQosSpec
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles

@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from scheduler import references
+from scheduler.answers.storage import Replacement, RingUpkeep
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, WrongState
 from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN, RING_SR, RingVerbs, ring_verbs
@@ -23,9 +23,8 @@ from scheduler.lifecycle.ring_upkeep.replacements import Group, groups_of
 from scheduler.pools.links import PoolLink
 from scheduler.pools.safety.pool import PoolDisks
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
-from scheduler.requests.answers.storage import Replacement, RingUpkeep
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests.ring_upkeep import (
     RecoverRingDisks,
     RepairRingDisks,
@@ -34,6 +33,7 @@ from scheduler.requests.ring_upkeep import (
     ShowRingUpkeep,
 )
 from scheduler.service.service import Context, handles
+from scheduler.transactions import references
 
 REPAIR_BYTES_PER_S: Final = range(1 << 20, (1 << 40) + 1)
 SCRUB_EVERY_S_MIN: Final = 3600.0

@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from scheduler.answers.storage import DefaultStorage
 from scheduler.drivers.replication import RING
 from scheduler.drivers.storage import DriveProgress, StorageOutcome, StorageVerbs, storage_verbs
 from scheduler.errors import RequestError
@@ -14,7 +15,6 @@ from scheduler.placement.request import OFF_RING
 from scheduler.pools.storage_choice import DEFAULTS, is_ring_default, read_default, write_default
 from scheduler.records import store
 from scheduler.records.types import SrRecord
-from scheduler.requests.answers.storage import DefaultStorage
 from scheduler.requests.storage import (
     AddStorage,
     RemoveStorage,

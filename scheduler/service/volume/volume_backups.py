@@ -11,7 +11,7 @@ from functools import partial
 
 from sqlalchemy import Connection
 
-from scheduler import references
+from scheduler.answers.storage import VolumeBackup, VolumeWork
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups import operations, restores
 from scheduler.lifecycle.backups.notes import default_notes, notes_of, restorable, volume_backup
@@ -19,10 +19,9 @@ from scheduler.lifecycle.images.image_catalog import inherited_metadata
 from scheduler.lifecycle.servers.labels import changed_metadata, check_description
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records import store
-from scheduler.records.backup_notes import BackupNotesRecord
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.types import SnapshotRecord, TaskRecord, TaskState, VolumeRecord
-from scheduler.requests.answers.storage import VolumeBackup, VolumeWork
+from scheduler.records.volume.backup_notes import BackupNotesRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.requests.backups import (
     BackUpVolume,
     ListVolumeBackups,
@@ -35,6 +34,7 @@ from scheduler.service.service import Context, handles
 from scheduler.service.volume.volumes import volume_details
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.common import Uses
+from scheduler.transactions import references
 from scheduler.transactions.display_names import DISPLAY_CHARACTERS_MAX
 from scheduler.transactions.operations import (
     TransactionContext,

@@ -8,9 +8,9 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.answers.storage import Message
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
-from scheduler.requests.answers.storage import Message
 from scheduler.requests.volumes import DeleteVolumeMessage, ListVolumeMessages
 from scheduler.service.service import Context, handles
 from scheduler.tasks.task_data.common import Dismissed, Uses

@@ -9,7 +9,8 @@ from typing import Final, TypeVar
 
 from sqlalchemy import Connection
 
-from ring.messages import short
+from ringstead_common.messages import short
+from scheduler.answers.storage import StorageDetails, VolumeTypeDetails
 from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.limits import check_disk_limits
 from scheduler.drivers.replication import COPIES, RING, RING_SR
@@ -18,9 +19,8 @@ from scheduler.lifecycle.servers.labels import Labels, changed_metadata, check_d
 from scheduler.placement.resources import Zone, ring_room, zone_name
 from scheduler.records import store
 from scheduler.records.types import SrRecord, VolumeRecord
-from scheduler.records.volume_limits import TypeLimitsRecord
-from scheduler.records.volume_types import VolumeTypeRecord, offered_types
-from scheduler.requests.answers.storage import StorageDetails, VolumeTypeDetails
+from scheduler.records.volume.volume_limits import TypeLimitsRecord
+from scheduler.records.volume.volume_types import VolumeTypeRecord, offered_types
 from scheduler.requests.storage import DeleteVolumeType, ListStorage, ListVolumeTypes, SetVolumeType
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles

@@ -8,9 +8,8 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from ring.messages import short
-from scheduler import references
-from scheduler.disk_ids import cached_image
+from ringstead_common.messages import short
+from scheduler.answers.storage import VolumeDetails, VolumeWork
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.errors import RequestError
@@ -23,9 +22,9 @@ from scheduler.lifecycle.volumes import volume_operations
 from scheduler.placement.resources import Sr
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
+from scheduler.records.disk_ids import cached_image
 from scheduler.records.tables import SERVERS, VOLUMES
 from scheduler.records.types import ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord, VolumeState
-from scheduler.requests.answers.storage import VolumeDetails, VolumeWork
 from scheduler.requests.volumes import (
     AdoptVolume,
     AttachVolume,
@@ -51,6 +50,7 @@ from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.storage import NewSnapshotData, VolumeRevertData
+from scheduler.transactions import references
 from scheduler.transactions.operations import (
     TransactionContext,
     WrongStateForThis,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from scheduler.records.stacks import CHECK, COMPLETE, IN_PROGRESS, RESUME, SUSPEND
+from scheduler.records.applications.stacks import CHECK, COMPLETE, IN_PROGRESS, RESUME, SUSPEND
 from scheduler.stacks.engine.graph import Graph, merged_graph, reversed_graph, walk
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.step import RunningStep

@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from scheduler.parser_pool import has_parser_pool, run_parser
+from scheduler.parsing.parser_pool import has_parser_pool, run_parser
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine.access import Turns
 from scheduler.stacks.hot.limits import MIB

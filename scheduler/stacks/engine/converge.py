@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from scheduler.records.stacks import COMPLETE, CREATE, FAILED, IN_PROGRESS, UPDATE, StackResourceRecord
+from scheduler.records.applications.stacks import COMPLETE, CREATE, FAILED, IN_PROGRESS, UPDATE, StackResourceRecord
 from scheduler.stacks.engine.actions import inspect
 from scheduler.stacks.engine.graph import walk
 from scheduler.stacks.engine.members import template_digest

@@ -15,7 +15,7 @@ from typing import Final
 from sqlalchemy import Connection, delete, select
 
 from scheduler.records import store
-from scheduler.records.stacks import COMPLETE, IN_PROGRESS, STACK_TYPE, StackEventRecord, StackRecord
+from scheduler.records.applications.stacks import COMPLETE, IN_PROGRESS, STACK_TYPE, StackEventRecord, StackRecord
 from scheduler.stacks.redaction import plain, shown_id
 from scheduler.stacks.state import Node, Tree
 

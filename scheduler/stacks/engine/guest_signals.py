@@ -17,8 +17,8 @@ from scheduler.drivers.fabric import GuestSignal, SignalAnswer
 from scheduler.errors import RequestError
 from scheduler.networks.operations.fabric import cluster_fabric
 from scheduler.records import store
+from scheduler.records.applications.stacks import StackResourceRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import StackResourceRecord
 from scheduler.stacks.engine import signals
 from scheduler.stacks.types.heat.waiting import DELIVERY, WaitConditionHandle
 from scheduler.tasks.tools import Tools

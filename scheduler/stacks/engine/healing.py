@@ -19,14 +19,14 @@ import structlog
 import trio
 from sqlalchemy import Connection, select
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import ServiceError
 from scheduler.leases.attempts import CAUSE
 from scheduler.leases.lease import HEALING
 from scheduler.leases.standing import MustBeHeld, NotNow, StandingLease
-from scheduler.loop_turns import in_turns
 from scheduler.records import store
+from scheduler.records.applications.stacks import CHECK, COMPLETE, FAILED, SUSPEND, StackRecord, StackResourceRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import CHECK, COMPLETE, FAILED, SUSPEND, StackRecord, StackResourceRecord
 from scheduler.stacks.engine.members import read_members
 from scheduler.stacks.engine.operations import Operations
 from scheduler.stacks.engine.scopes import Scopes

@@ -25,7 +25,7 @@ from sqlalchemy import Connection
 from scheduler.errors import QuotaExceeded, RequestError
 from scheduler.leases.lease import RENEW_SHARE, STACK
 from scheduler.records import store
-from scheduler.records.stacks import (
+from scheduler.records.applications.stacks import (
     COMPLETE,
     CREATE,
     IN_PROGRESS,

@@ -9,9 +9,9 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import ServiceError
-from scheduler.loop_turns import in_turns
-from scheduler.records.stacks import COMPLETE, UPDATE
+from scheduler.records.applications.stacks import COMPLETE, UPDATE
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.planning.departures import departure_of, is_on, kept_name
 from scheduler.stacks.state import Node, RecordedResource

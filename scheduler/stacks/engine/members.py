@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import ServiceError
-from scheduler.loop_turns import in_turns
 from scheduler.stacks.engine.scopes import Bound
 from scheduler.stacks.hot.pacing import pace, paced
 from scheduler.stacks.hot.schema import BadProperty

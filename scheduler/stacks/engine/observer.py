@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import SchedulerError, ServiceError
-from scheduler.loop_turns import in_turns
-from scheduler.records.stacks import STACK_TYPE
+from scheduler.records.applications.stacks import STACK_TYPE
 from scheduler.stacks.engine.keeping import is_gone
 from scheduler.stacks.engine.scopes import Bound, Level, Scopes, inner_scope
 from scheduler.stacks.state import Ask, Node, RecordedResource, Tree

@@ -13,8 +13,7 @@ from sqlalchemy import Connection, delete, select, update
 
 from scheduler.leases.attempts import HELD
 from scheduler.records import store
-from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import (
+from scheduler.records.applications.stacks import (
     COMPLETE,
     CREATE,
     DELETE,
@@ -29,6 +28,7 @@ from scheduler.records.stacks import (
     StackResourceRecord,
     StackSourceRecord,
 )
+from scheduler.records.secrets import PoolSecrets
 from scheduler.stacks.engine import events
 from scheduler.stacks.redaction import plain
 from scheduler.stacks.sealing import TEXT_PREFIX, drop_unused_texts

@@ -11,9 +11,9 @@ from functools import partial
 
 import trio
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import SchedulerError, ServiceError
-from scheduler.loop_turns import in_turns
-from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
+from scheduler.records.applications.stacks import COMPLETE, DELETE, IN_PROGRESS, UPDATE
 from scheduler.stacks.engine.graph import merged_graph, reversed_graph, walk
 from scheduler.stacks.engine.keeping import keep_data
 from scheduler.stacks.engine.run import Run

@@ -16,10 +16,10 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as NoFreeConnection
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
-from scheduler.loop_turns import in_turns
 from scheduler.records import store
-from scheduler.records.stacks import DELETE, FAILED, IN_PROGRESS, ROLLBACK, StackResourceRecord
+from scheduler.records.applications.stacks import DELETE, FAILED, IN_PROGRESS, ROLLBACK, StackResourceRecord
 from scheduler.requests.stacks import CONSENT_TAG, has_consent
 from scheduler.stacks.engine.access import Access
 from scheduler.stacks.engine.bindings import Binding

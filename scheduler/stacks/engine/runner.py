@@ -22,8 +22,8 @@ from scheduler.leases.attempts import Attempt
 from scheduler.leases.lease import STACK
 from scheduler.leases.runner import Runner
 from scheduler.records import store
+from scheduler.records.applications.stacks import CREATE, DELETE, IN_PROGRESS, ROLLBACK, UPDATE, StackRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import CREATE, DELETE, IN_PROGRESS, ROLLBACK, UPDATE, StackRecord
 from scheduler.sql.statements import stored_rows
 from scheduler.stacks.engine import guest_signals
 from scheduler.stacks.engine.access import Access, Turns

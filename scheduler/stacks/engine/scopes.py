@@ -12,9 +12,9 @@ import trio
 from sqlalchemy import Connection, bindparam, func, select
 
 from scheduler.records import store
+from scheduler.records.applications.stack_source import StackSource
+from scheduler.records.applications.stacks import STACK_TYPE, StackRecord, StackResourceRecord, StackSourceRecord
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stack_source import StackSource
-from scheduler.records.stacks import STACK_TYPE, StackRecord, StackResourceRecord, StackSourceRecord
 from scheduler.sql.database import Database
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.engine.access import Turns

@@ -14,11 +14,19 @@ from urllib.parse import unquote
 
 from sqlalchemy import Connection, null, select
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.records import store
+from scheduler.records.applications.stacks import (
+    COMPLETE,
+    DELETE,
+    IN_PROGRESS,
+    SIGNAL,
+    SUSPEND,
+    StackRecord,
+    StackResourceRecord,
+)
 from scheduler.records.secrets import PoolSecrets
-from scheduler.records.stacks import COMPLETE, DELETE, IN_PROGRESS, SIGNAL, SUSPEND, StackRecord, StackResourceRecord
 from scheduler.stacks.engine import events
 from scheduler.stacks.hot.schema import Schema, Values
 from scheduler.stacks.redaction import without_secrets

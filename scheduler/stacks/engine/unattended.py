@@ -13,7 +13,7 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.records import store
-from scheduler.records.stacks import UPDATE, StackResourceRecord
+from scheduler.records.applications.stacks import UPDATE, StackResourceRecord
 from scheduler.stacks.engine.converge import Change
 from scheduler.stacks.engine.operations import requested_updates
 from scheduler.stacks.engine.run import Run, StepFailed

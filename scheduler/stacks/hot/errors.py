@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from itertools import islice
 from typing import Any, Final
 
-from ring.syntax_errors import odd_character
+from ringstead_common.syntax_errors import odd_character
 from scheduler.errors import RequestError
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty

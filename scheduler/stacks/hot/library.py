@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping
 from typing import Any, Generic
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot import limits
 from scheduler.stacks.hot.advice import type_advice
 from scheduler.stacks.hot.definition import S

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ring.messages import MESSAGE_CHARS_MAX
-from scheduler.records.stack_source import StackSource
+from ringstead_common.messages import MESSAGE_CHARS_MAX
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot.definition import Identity, S
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.library import Library

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 import yaml
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot.document import Reader, metered_json, plain_value
 from scheduler.stacks.hot.errors import TemplateError, TooLarge, brief
 from scheduler.stacks.hot.inline import INLINE_TYPE

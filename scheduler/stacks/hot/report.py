@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot.mistakes import checked
 from scheduler.stacks.hot.parameters import Parameter
 from scheduler.stacks.hot.quoting import with_quotes

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, NamedTuple
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot.definition import Definition, Evaluated, Identity, Resolver, S
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import Path, TemplateError, TooLarge, as_text, prefixed

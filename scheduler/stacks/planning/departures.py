@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from scheduler.loop_turns import in_turns
+from ringstead_common.loop_turns import in_turns
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.scope import Scope
 from scheduler.stacks.redaction import without_secrets

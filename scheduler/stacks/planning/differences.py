@@ -8,7 +8,7 @@ from collections.abc import Container, Iterator, Sequence
 from itertools import islice, takewhile, zip_longest
 from typing import Any, Final
 
-from scheduler.requests.answers.stack_plans import PropertyChange
+from scheduler.answers.stack_plans import PropertyChange
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.pacing import pace
 from scheduler.stacks.hot.schema import Unknown, Values

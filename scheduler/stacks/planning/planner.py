@@ -18,10 +18,10 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
+from ringstead_common.loop_turns import in_turns
+from scheduler.answers.stack_plans import PlannedAction, PlannedResource, PropertyChange
 from scheduler.errors import ServiceError
-from scheduler.loop_turns import in_turns
-from scheduler.records.stacks import StackResourceRecord
-from scheduler.requests.answers.stack_plans import PlannedAction, PlannedResource, PropertyChange
+from scheduler.records.applications.stacks import StackResourceRecord
 from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.definition import Evaluated, Identity
 from scheduler.stacks.hot.errors import TemplateError

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from ringstead_common.loop_turns import in_turns
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
-from scheduler.loop_turns import in_turns
 from scheduler.networks.trial.present import PLANNED
 from scheduler.requests.base import Request
 from scheduler.requests.networks import CheckWiring

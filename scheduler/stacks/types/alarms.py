@@ -13,7 +13,14 @@ from scheduler.alarms.filters import COMPARISONS
 from scheduler.alarms.meters import GAUGES, METERS
 from scheduler.alarms.settings import BadSetting, checked_settings, settings_of
 from scheduler.errors import RequestError, ServiceError
-from scheduler.records.alarms import ACTION_LISTS, EVENT, GROUP_THRESHOLD, MEMBER_HEALTH, SERVER_THRESHOLD, SEVERITIES
+from scheduler.records.applications.alarms import (
+    ACTION_LISTS,
+    EVENT,
+    GROUP_THRESHOLD,
+    MEMBER_HEALTH,
+    SERVER_THRESHOLD,
+    SEVERITIES,
+)
 from scheduler.requests.alarms import CheckAlarmActions, CreateAlarm, DeleteAlarm, ListAlarms, UpdateAlarm
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceType, Step

@@ -13,13 +13,13 @@ from functools import partial
 from typing import Final
 from urllib.parse import quote
 
+from scheduler.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.managed_databases.instances import ROOT_BYTES
 from scheduler.networks.trial.drafts import Draft, PortDraft
-from scheduler.records.databases import DatabaseRecord, DatabaseState
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
 from scheduler.requests import database_contents as contents
-from scheduler.requests.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
 from scheduler.requests.databases import (
     CreateDatabase,
     DeleteDatabase,

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.types import TaskState
 from scheduler.requests.backups import ListVolumeBackups

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
+from scheduler.records.mapping.json_fields import OMIT_DEFAULT, JsonFields
 from scheduler.records.types import TaskData
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from scheduler.records.json_fields import JsonFields
-from scheduler.records.machines import MachineState, NodeSetup
+from scheduler.records.infrastructure.machines import MachineState, NodeSetup
+from scheduler.records.mapping.json_fields import JsonFields
 from scheduler.records.types import TaskData
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from scheduler.drivers.hypervisor import PowerAction, PowerState
 from scheduler.records.hardware import PLAIN, VirtualHardware
-from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields, converter
+from scheduler.records.mapping.json_fields import OMIT_DEFAULT, JsonFields, converter
 from scheduler.records.types import Firmware, ServerOptions, TaskData, TaskRecord
 from scheduler.tasks.task_data.common import NewDiskData, ScratchData, StartData, StopData
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from scheduler.records.json_fields import OMIT_DEFAULT
+from scheduler.records.mapping.json_fields import OMIT_DEFAULT
 from scheduler.records.types import TaskData
 from scheduler.tasks.task_data.common import NewDiskData, ScratchData
 

@@ -34,7 +34,7 @@ from typing import Any, TypeAlias
 import trio
 import XenAPI
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.xen.api.connection import HostConnection, NotXenApi, RpcTransport, trust

@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.access import FINGERPRINT as FINGERPRINT
 from scheduler.drivers.access import parse_fingerprint
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import trio
 
 from scheduler.drivers.networking import GuestFacts, Networking, WantedNic
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.xen.networking import vlans
 from scheduler.xen.networking.guests import DATA_PREFIX, guest_facts
 from scheduler.xen.networking.nics import Nics

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Generic, TypeVar
 
-from scheduler.xapi_records import Record, refs, text
+from scheduler.formats.xapi_records import Record, refs, text
 from scheduler.xen.pool.cache import PoolCache
 from scheduler.xen.pool.ownership import Owned
 

@@ -24,12 +24,12 @@ from scheduler.drivers.hypervisor import (
     SrFacts,
     VmFacts,
 )
-from scheduler.xapi_records import WHOLE, entry
-from scheduler.xapi_records import is_hvm as is_hvm
-from scheduler.xapi_records import mapping as mapping
-from scheduler.xapi_records import number as number
-from scheduler.xapi_records import refs as refs
-from scheduler.xapi_records import text as text
+from scheduler.formats.xapi_records import WHOLE, entry
+from scheduler.formats.xapi_records import is_hvm as is_hvm
+from scheduler.formats.xapi_records import mapping as mapping
+from scheduler.formats.xapi_records import number as number
+from scheduler.formats.xapi_records import refs as refs
+from scheduler.formats.xapi_records import text as text
 from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.cache import PoolCache

@@ -25,7 +25,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from scheduler.xapi_records import Record as Record
+from scheduler.formats.xapi_records import Record as Record
 
 CLUSTER = "ringstead-cluster"
 SERVER = "ringstead-server"

@@ -6,8 +6,8 @@ controller that dies meanwhile would leave a disk that nobody may remove.
 Idea: the clone's task is tagged with the disk that it makes, and stays in the pool until the clone is signed. Whoever
 repeats the work takes that task's result.
 
-The cached copy is a disk of ours that is in no VM (`scheduler.disk_ids`). Nothing depends on it: clones outlive it, and
-where it takes the room that a disk needs it is removed. `scheduler.lifecycle.observed.image_copies` removes
+The cached copy is a disk of ours that is in no VM (`scheduler.records.disk_ids`). Nothing depends on it: clones outlive
+it, and where it takes the room that a disk needs it is removed. `scheduler.lifecycle.observed.image_copies` removes
 it with its image.
 """
 
@@ -20,8 +20,8 @@ from typing import Final
 
 import trio
 
-from scheduler.disk_ids import cache_disk_id, cached_image
 from scheduler.drivers.hypervisor import DiskSpec, Gone, HypervisorError, NextSr, Progress, Unreachable
+from scheduler.records.disk_ids import cache_disk_id, cached_image
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.tasks import plain_result
 from scheduler.xen.pool import tags

@@ -26,7 +26,7 @@ from typing import Final
 
 import trio
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused
 from scheduler.drivers.networking import Flow
 from scheduler.networks.flows import LOCK_PRIORITY_MIN, NETWORK_PRIORITIES, network_flows

@@ -17,8 +17,8 @@ from ringstead.api.core.routes import Rule
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.records import store
-from scheduler.records.networks import Direction
-from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
+from scheduler.records.network.networks import Direction
+from scheduler.records.network.qos import BandwidthLimitRecord, QosPolicyRecord
 from scheduler.requests.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.scheduler.served import IMAGE

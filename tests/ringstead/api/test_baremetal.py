@@ -16,11 +16,11 @@ from sqlalchemy import select
 from proxy.identity.users import is_name
 from ringstead.api.baremetal.patches import changed_by
 from ringstead.api.core.errors import ApiError
-from scheduler.installer_protocol import Inventory
+from scheduler.formats.installer_protocol import Inventory
 from scheduler.metal.machines import login_of
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.machines import Hardware, MachineRecord, MachineState
+from scheduler.records.infrastructure.machines import Hardware, MachineRecord, MachineState
 from scheduler.requests.machines import DeployMachine, UndeployMachine
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.ports import CreatePort

@@ -9,7 +9,7 @@ from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.layout import read_layout
 from scheduler.networks.ports import ADDRESSES_MAX, NewNic
 from scheduler.records import store
-from scheduler.records.networks import PortRecord
+from scheduler.records.network.networks import PortRecord
 from scheduler.requests import backups, servers
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_network import Neutron

@@ -21,9 +21,9 @@ from scheduler.networks.operations import keeper
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.networks.plan import guests
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.guest_services import GuestServicesRecord
-from scheduler.records.networks import AddressRecord, Protection, SubnetRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.compute.guest_services import GuestServicesRecord
+from scheduler.records.network.networks import AddressRecord, Protection, SubnetRecord
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests import networks
 from tests.ringstead.api.support import served_api

@@ -11,7 +11,7 @@ import trio
 from proxy.identity.users import ProjectRole
 from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
 from scheduler.requests.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_ec2 import ec2_of, routed_network, session

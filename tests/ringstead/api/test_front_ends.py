@@ -19,8 +19,8 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import PortRecord, SecurityGroupRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.network.networks import PortRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests.images import CreateFlavor
 from tests.ringstead.api.console.visitor import new_visitor

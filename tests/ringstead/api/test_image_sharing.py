@@ -15,7 +15,7 @@ from proxy.identity.registry import Project
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records import store
-from scheduler.records.deleted_images import DeletedImageRecord
+from scheduler.records.compute.deleted_images import DeletedImageRecord
 from scheduler.records.tables import IMAGES as IMAGES_TABLE
 from scheduler.requests import images
 from scheduler.requests.images import SetFlavorAccess, ShowImage

@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from ringstead.api.orchestration.bodies import BODY_BYTES_MAX
 from scheduler.records import store
-from scheduler.records.stacks import StackSourceRecord
+from scheduler.records.applications.stacks import StackSourceRecord
 from scheduler.stacks.hot.sizes import LEFT_OUT
 from tests.ringstead.api.support import served_api
 

@@ -20,7 +20,7 @@ from scheduler.networks.operations import keeper
 from scheduler.networks.operations.overlays import VNI_FIRST, free_vni
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, PortRecord, Protection, RuleRecord
+from scheduler.records.network.networks import NetworkRecord, PortRecord, Protection, RuleRecord
 from scheduler.requests import networks, ports
 from scheduler.requests.hosts import DisableHost
 from scheduler.requests.pools import SetPool

@@ -15,10 +15,10 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.volume.volumes import volume
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
-from scheduler.disk_ids import is_companion
 from scheduler.drivers.hypervisor import NextSr
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.traits import DiskLimits
+from scheduler.records.disk_ids import is_companion
 from scheduler.requests.storage import ListVolumeTypes
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_server

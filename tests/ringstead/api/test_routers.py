@@ -20,7 +20,7 @@ from scheduler.networks.operations import keeper, port_forwarding
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import WantedAddress, release_addresses
 from scheduler.records import store
-from scheduler.records.networks import FloatingIpRecord, PortRecord
+from scheduler.records.network.networks import FloatingIpRecord, PortRecord
 from scheduler.records.types import PoolRecord
 from scheduler.requests import networks, ports, servers
 from scheduler.requests.routers import AddRouterSubnet, CreateRouter, DeleteRouter, ShowRouter, UpdateRouter

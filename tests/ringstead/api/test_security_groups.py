@@ -19,7 +19,7 @@ from scheduler.errors import ServiceError
 from scheduler.networks.operations import keeper
 from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.records import store
-from scheduler.records.networks import PortRecord, Protection
+from scheduler.records.network.networks import PortRecord, Protection
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests import networks
 from scheduler.requests.security_groups import ChangeServerGroups

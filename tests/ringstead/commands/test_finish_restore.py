@@ -16,8 +16,8 @@ from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import LostBucket, lost_buckets
 from ringstead.errors import RingsteadError
 from scheduler.backups.losses import Loss, Losses
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.types import TaskData, TaskRecord, TaskState
+from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 
 WEB = Loss("server", "web-id", "web", "shop", ("root", "data-id"), ("root",), stack="shop")
 DATA = Loss("volume", "data-id", "data", "shop", ("data-id",), ("data-id",), server_id="web-id", stack="shop")

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from ring.text import toml_document
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.node.addresses import at_address
 from ringstead.node.approval import Survey
@@ -23,6 +22,7 @@ from ringstead.node.run import check_ring_port
 from ringstead.node.settings import inheritable, settings_of
 from ringstead.node.state import Node
 from ringstead.settings.cluster_key import make_cluster_key
+from ringstead_common.text import toml_document
 
 RECORD = (
     Record(3).with_node(Place("192.0.2.1", 6200, 1, 1), [NewDisk("a", 1)]).with_node(Place("192.0.2.2", 7200, 1, 2), [])

@@ -19,7 +19,7 @@ from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.alarms import GROUP_THRESHOLD
+from scheduler.records.applications.alarms import GROUP_THRESHOLD
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.alarms import CreateAlarm, ListAlarmHistory, ShowAlarm

@@ -10,8 +10,8 @@ from scheduler.leases import handover
 from scheduler.leases.attempts import HELD, HOLD_AFTER, SUSPECT_AFTER
 from scheduler.leases.standing import CALM_S
 from scheduler.records import store
-from scheduler.records.alarms import ALARM, EVENT
-from scheduler.records.attempts import AttemptRecord
+from scheduler.records.applications.alarms import ALARM, EVENT
+from scheduler.records.infrastructure.attempts import AttemptRecord
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests.alarms import ShowAlarm, UpdateAlarm
 from scheduler.service.infrastructure.held_work import held_concerns

@@ -11,8 +11,8 @@ from scheduler.drivers.fabric import BalancerStatus, FabricStatus
 from scheduler.errors import RequestError, ServiceError
 from scheduler.leases.lease import ALARMS
 from scheduler.records import store
-from scheduler.records.alarms import ALARM, MEMBER_HEALTH, NO_DATA, OK, SERVER_THRESHOLD
-from scheduler.records.balancers import BalancerRecord, MemberPoolRecord, MemberRecord
+from scheduler.records.applications.alarms import ALARM, MEMBER_HEALTH, NO_DATA, OK, SERVER_THRESHOLD
+from scheduler.records.network.balancers import BalancerRecord, MemberPoolRecord, MemberRecord
 from scheduler.records.types import (
     ImageRecord,
     ImageState,

@@ -14,7 +14,7 @@ from scheduler.alarms.webhooks import post
 from scheduler.errors import ServiceError
 from scheduler.images.allow_list import AllowList
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.records.alarms import ALARM, OK, AlarmMessageRecord
+from scheduler.records.applications.alarms import ALARM, OK, AlarmMessageRecord
 from tests.scheduler.alarms.conftest import HOOK, SECRETS
 from tests.support.mail_server import mail_server
 from tests.support.webhook import webhook

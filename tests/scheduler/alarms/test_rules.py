@@ -14,7 +14,7 @@ from scheduler.alarms.filters import parse_filter
 from scheduler.alarms.settings import RULES, SETTINGS, BadSetting, checked_settings
 from scheduler.alarms.time_constraints import is_within
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.records.alarms import ALARM, GROUP_THRESHOLD, NO_DATA, OK, AlarmRecord, AlarmRule
+from scheduler.records.applications.alarms import ALARM, GROUP_THRESHOLD, NO_DATA, OK, AlarmRecord, AlarmRule
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.tasks.task_kinds import all_kinds
 

@@ -13,9 +13,9 @@ from scheduler.backups.vhd import BLOCK_BYTES, ZEROS
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.lifecycle.servers.labels import Labels
-from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.tables import BACKUPS, TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.requests import backups, projects, servers, volumes
 from scheduler.tasks.tasks import forget_closed
 from tests.scheduler.site import MIB, Site

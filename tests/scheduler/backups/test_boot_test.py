@@ -8,8 +8,8 @@ from scheduler.drivers.hypervisor import DiskSpec, PowerAction, ServerSpec, TryA
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.backups import boot_test
 from scheduler.placement.claim import Batch, Claim, HostShare
-from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import ServerRecord
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.requests import backups, projects, servers
 from scheduler.xensim.model import guest
 from tests.scheduler.site import MIB, Site

@@ -14,8 +14,8 @@ from scheduler.backups.replica import survey
 from scheduler.backups.repository import unpack_block
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS
 from scheduler.drivers.hypervisor import Refused
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
-from scheduler.zstd import zstd
+from scheduler.formats.zstd import zstd
+from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 
 DISK = {"disk_id": "d", "name": "root", "size_bytes": 1 << 40, "uuid": "u"}
 RECORD = BackupRecord("good", "night", "demo", SourceKind.VOLUME, "s", "data", BackupState.AVAILABLE, 1.0, "", (DISK,))

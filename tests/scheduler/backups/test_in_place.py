@@ -8,8 +8,8 @@ import pytest
 
 from scheduler.backups.losses import choose_contents
 from scheduler.drivers.hypervisor import PowerAction, Refused
-from scheduler.records.backups import BackupRecord
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState, VolumeRecord, VolumeState
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests import backups, pools, servers, volumes
 from tests.scheduler.site import Site
 from tests.support.task_actions import ACTIONS

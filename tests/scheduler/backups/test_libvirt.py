@@ -18,10 +18,10 @@ from scheduler.lifecycle.actions.backups import _Export
 from scheduler.lifecycle.backups.operations import snapshot_id
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.servers.new_server import NewServer
-from scheduler.records.backups import BackupRecord
 from scheduler.records.hardware import VirtualHardware
 from scheduler.records.tables import TASKS
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
+from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests import backups, images, servers, volumes
 from scheduler.requests.backups import BackUpVolume
 from scheduler.requests.images import UploadVolume

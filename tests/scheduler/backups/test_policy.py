@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from scheduler.backups.policy import DAY_S, expired, good, interval_start_s, is_due, problem, to_test
-from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
+from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 
 NEW_YEAR_S = datetime(2025, 1, 1, tzinfo=UTC).timestamp()
 SCHEDULE = ScheduleRecord("s", "s", "demo", keep_last=2, keep_daily=3, keep_weekly=2, keep_monthly=3)

@@ -26,9 +26,9 @@ from ringstead.services.controller.replica_buckets import open_bucket, open_for_
 from scheduler.backups.manifest import Manifest, encode
 from scheduler.backups.replica import Replica, choose, survey
 from scheduler.backups.repository import Repository
-from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.tables import BACKUPS
 from scheduler.records.types import TaskRecord, TaskState
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.requests import backups, volumes
 from tests.proxy.sites.conftest import minio, peer, plain, plain_or_none, there  # noqa: F401
 

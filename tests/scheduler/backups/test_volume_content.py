@@ -21,7 +21,6 @@ from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.lifecycle.volumes.volume_operations import Notes
 from scheduler.records import store
-from scheduler.records.backup_notes import BackupNotesRecord
 from scheduler.records.tables import TASKS, VOLUMES
 from scheduler.records.types import (
     Firmware,
@@ -32,6 +31,7 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
+from scheduler.records.volume.backup_notes import BackupNotesRecord
 from scheduler.requests import backups, images, server_changes, servers, volumes
 from scheduler.requests.backups import BackUpVolume, RestoreVolumeBackup
 from scheduler.requests.images import UploadVolume

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from scheduler.answers.projects import UsageHistory
 from scheduler.claims.history import spans_between
 from scheduler.claims.sql import SqlClaims
 from scheduler.errors import SchedulerError
 from scheduler.placement.claim import Batch, DiskShare, HostLimit, Role, SrLimit
 from scheduler.records.schema import open_database, sqlite_url
-from scheduler.requests.answers.projects import UsageHistory
 from tests.scheduler.claims.test_claims import GIB, server, volume
 
 

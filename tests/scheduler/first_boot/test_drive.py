@@ -23,7 +23,7 @@ from scheduler.first_boot.drive import config_drive
 from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
 from scheduler.requests import guests, servers
 from tests.scheduler.served import served_cloud
 from tests.support.guest import built

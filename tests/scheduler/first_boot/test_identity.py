@@ -16,8 +16,8 @@ from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
-from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import PortRecord, Protection, RouterRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.network.networks import PortRecord, Protection, RouterRecord
 from scheduler.records.types import Firmware, ServerRecord
 from scheduler.requests import backups, networks, routers, security_groups, server_changes
 from scheduler.requests.servers import AdoptVm, DisownServer

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskSpec, PoolInventory
 from scheduler.lifecycle.observed.image_copies import sweep
 from scheduler.lifecycle.servers.new_server import NewServer
-from scheduler.records.templates import Template
+from scheduler.records.compute.templates import Template
+from scheduler.records.disk_ids import cached_image
 from scheduler.records.types import Firmware
 from scheduler.requests import images, server_changes, servers, volumes
 from scheduler.xen.api.tasks import Tasks

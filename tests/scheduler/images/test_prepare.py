@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from scheduler.formats.zstd import zstd
 from scheduler.images.formats import BadImage
 from scheduler.images.prepare import Prepared, prepare
 from scheduler.images.vhd import read_vhd
-from scheduler.records.templates import Template
+from scheduler.records.compute.templates import Template
 from scheduler.records.types import Firmware
-from scheduler.zstd import zstd
 from tests.scheduler.first_boot.test_drive import run
 from tests.scheduler.images.samples import DATA, DISK, ISO, MIB, unstreamable_vhds, vhd, xva
 

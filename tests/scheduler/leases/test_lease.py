@@ -9,9 +9,9 @@ from ringstead.control_data.held_tasks import with_leases_ended
 from scheduler.leases import attempts, handover
 from scheduler.leases.lease import ALARMS, LEASE_KINDS, STACK, TASK, Lease, LeaseKind
 from scheduler.records import store
-from scheduler.records.alarms import AlarmLeaseRecord
-from scheduler.records.attempts import AttemptRecord
-from scheduler.records.stacks import StackRecord
+from scheduler.records.applications.alarms import AlarmLeaseRecord
+from scheduler.records.applications.stacks import StackRecord
+from scheduler.records.infrastructure.attempts import AttemptRecord
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.tasks import holds, tasks
 from tests.scheduler.lifecycle.world import World

@@ -12,7 +12,7 @@ from scheduler.leases import handover
 from scheduler.leases.attempts import HOLD_AFTER
 from scheduler.lifecycle import held_operations
 from scheduler.lifecycle.servers import server_operations
-from scheduler.records.attempts import AttemptRecord
+from scheduler.records.infrastructure.attempts import AttemptRecord
 from scheduler.records.types import ServerRecord, TaskData, TaskRecord, TaskState
 from scheduler.tasks import executor, holds, tasks
 from scheduler.tasks.machine import Event, step

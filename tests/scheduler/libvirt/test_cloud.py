@@ -14,7 +14,6 @@ import trio
 from trio_websocket import open_websocket_url
 
 from scheduler.claims.sql import SqlClaims
-from scheduler.disk_ids import cached_image
 from scheduler.drivers.checks import Status
 from scheduler.errors import ServiceError
 from scheduler.libvirt.controller.verbs.snapshots import Snapshots
@@ -24,7 +23,8 @@ from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.pools.chooser import RingChooser, TrackedClaims
 from scheduler.pools.links import Pools
 from scheduler.records import store
-from scheduler.records.networks import Protection
+from scheduler.records.disk_ids import cached_image
+from scheduler.records.network.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, ServerState

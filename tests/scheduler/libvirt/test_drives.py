@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.disk_ids import cache_disk_id
 from scheduler.drivers.hypervisor import Unreachable, WrongState
 from scheduler.drivers.replication import RING_SR, CopyFacts, CopyState
 from scheduler.drivers.storage import DriveChange
@@ -17,6 +16,7 @@ from scheduler.libvirt.view import View
 from scheduler.lifecycle.ring_upkeep.replacements import leaving_stores
 from scheduler.pools.safety.pool import PoolDisks
 from scheduler.pools.safety.ring import ring_disks, ring_health
+from scheduler.records.disk_ids import cache_disk_id
 from tests.scheduler.libvirt.test_ring_stores import GIB, disk, host, store, uuid_of
 
 DATA = disk("data", 1, 2, 3)

@@ -18,7 +18,7 @@ from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.nvram import Nvram
 from scheduler.networks.operations.subnets import NewNetwork
 from scheduler.records import store
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests import servers
 from scheduler.requests.networks import CreateNetwork

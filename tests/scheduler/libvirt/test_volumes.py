@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from scheduler.backups import vhd
-from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskSpec, ImageFormat, NextSr, Refused, TryAgain
 from scheduler.libvirt.controller.driver import LibvirtPool
+from scheduler.records.disk_ids import cached_image
 from tests.scheduler.xen.simulated import Image
 from tests.support.exports import exported
 from tests.support.hosts import TestHosts, needs_hosts

@@ -9,7 +9,7 @@ import pytest
 from scheduler.drivers.hypervisor import ServerSpec
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import tables
-from scheduler.records.networks import AddressRecord, PortRecord
+from scheduler.records.network.networks import AddressRecord, PortRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.requests import backups, networks, projects, servers, volumes
 from scheduler.requests.servers import AdoptVm, DisownServer

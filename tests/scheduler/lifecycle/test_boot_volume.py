@@ -7,7 +7,7 @@ import pytest
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests import backups, images, server_changes, servers, volumes
 from tests.scheduler.site import MIB, Site

@@ -16,7 +16,7 @@ from scheduler.errors import ServiceError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.clones import steps
 from scheduler.lifecycle.clones.request import NewClone
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
 from scheduler.records.types import Firmware, ServerRecord, ServerState, VolumeRecord
 from scheduler.requests import projects, servers, volumes
 from scheduler.requests.servers import CloneServer

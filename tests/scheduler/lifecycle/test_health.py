@@ -17,9 +17,9 @@ from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.placement.settings import PlacementSettings
 from scheduler.pools.placement_requests import guest_memory_mib
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
-from scheduler.records.networks import RouterRecord
+from scheduler.records.network.networks import RouterRecord
 from scheduler.records.types import TaskRecord, TaskState
+from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 from scheduler.requests.hosts import DisableHost, EvacuateHost, ListHosts, ShowZone
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.server_changes import ResizeServer

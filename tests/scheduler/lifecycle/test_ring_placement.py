@@ -16,7 +16,7 @@ from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
 from scheduler.pools.storage_choice import read_default
 from scheduler.records import store
 from scheduler.records.types import TaskRecord
-from scheduler.records.volume_types import VolumeTypeRecord
+from scheduler.records.volume.volume_types import VolumeTypeRecord
 from scheduler.requests import servers, volumes
 from scheduler.requests.hosts import EvacuateHost
 from scheduler.requests.images import CreateFlavor

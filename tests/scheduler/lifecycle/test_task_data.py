@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from scheduler.drivers.hypervisor import PowerAction, PowerState
 from scheduler.records import store
 from scheduler.records.hardware import VirtualHardware
-from scheduler.records.json_fields import JsonFields
+from scheduler.records.mapping.json_fields import JsonFields
 from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
 from scheduler.tasks.task_data import backups, common, hosts, machines, networks, servers, storage
 from scheduler.tasks.task_kinds import all_kinds

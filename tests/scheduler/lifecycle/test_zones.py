@@ -14,8 +14,8 @@ from ringstead.services.controller.topology import with_compute
 from scheduler.errors import ServiceError
 from scheduler.pools.links import topology_devices
 from scheduler.pools.pool_notes import DatabaseNotes
+from scheduler.records.infrastructure.zones import ReportedZonesRecord
 from scheduler.records.types import HostRecord, SrRecord
-from scheduler.records.zones import ReportedZonesRecord
 from scheduler.requests import hosts, images, pools, server_changes, servers, volumes
 from scheduler.requests.storage import ListStorage
 from scheduler.transactions.operations import check_zone

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from scheduler.answers.databases import LogicalDatabase
 from scheduler.managed_databases.guest_protocol import Add, Login, Source
-from scheduler.requests.answers.databases import LogicalDatabase
 from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, next_version, secure_store
 
 

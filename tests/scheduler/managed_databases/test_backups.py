@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from scheduler.errors import ServiceError
-from scheduler.records.databases import DatabaseBackupState, DatabaseRecord, DatabaseState
+from scheduler.records.applications.databases import DatabaseBackupState, DatabaseRecord, DatabaseState
 from scheduler.records.types import ServerRecord
 from scheduler.requests import databases as requests
 from scheduler.requests.backups import ShowProtection

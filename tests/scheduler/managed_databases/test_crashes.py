@@ -3,11 +3,11 @@
 import pytest
 import trio
 
-from scheduler.records.databases import DatabaseRecord
-from scheduler.records.networks import PortRecord, RuleRecord
+from scheduler.answers.databases import NewUser
+from scheduler.records.applications.databases import DatabaseRecord
+from scheduler.records.network.networks import PortRecord, RuleRecord
 from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord
 from scheduler.requests import databases as requests
-from scheduler.requests.answers.databases import NewUser
 from tests.support.databases import GIB, database_cloud
 
 pytestmark = pytest.mark.slow

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
+from scheduler.answers.databases import LogicalDatabase
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.postgresql import backups, dumps, pgbackrest
 from scheduler.managed_databases.daemon.postgresql.connection import connect
@@ -31,7 +32,6 @@ from scheduler.managed_databases.guest_protocol import (
     SetRoot,
     Source,
 )
-from scheduler.requests.answers.databases import LogicalDatabase
 from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, needs_postgresql
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_postgresql]

@@ -15,7 +15,7 @@ from scheduler.managed_databases.engine.converge import PATIENCE_S
 from scheduler.managed_databases.engine.step import Step
 from scheduler.managed_databases.guest_protocol import Job, Phase, Status
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, DatabaseState
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
 from scheduler.records.types import ServerRecord, TaskRecord
 from scheduler.requests import databases as requests
 from scheduler.requests.servers import SwitchServer

@@ -10,7 +10,7 @@ from scheduler.errors import ServiceError
 from scheduler.managed_databases.image import features
 from scheduler.managed_databases.image.features import Features
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
 from scheduler.records.types import ImageRecord
 from scheduler.requests import databases as requests
 from tests.support.databases import database_cloud

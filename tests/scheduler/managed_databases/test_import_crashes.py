@@ -9,11 +9,11 @@ from itertools import count
 
 import pytest
 
+from scheduler.answers.databases import LogicalDatabase
 from scheduler.managed_databases.daemon.postgresql.connection import Connection, connect
 from scheduler.managed_databases.daemon.postgresql.loading import imports
 from scheduler.managed_databases.daemon.postgresql.loading.script import Script
 from scheduler.managed_databases.guest_protocol import Add, Login, StartImport
-from scheduler.requests.answers.databases import LogicalDatabase
 from tests.support.database_daemon import SECRET, LocalDaemon, needs_postgresql
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_postgresql]

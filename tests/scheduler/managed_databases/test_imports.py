@@ -13,6 +13,7 @@ import psycopg
 import pytest
 
 from ringstead.commands.cloud.database.dump_sources import file_script, server_script
+from scheduler.answers.databases import LogicalDatabase
 from scheduler.managed_databases.daemon import wire
 from scheduler.managed_databases.daemon.postgresql import dumps
 from scheduler.managed_databases.daemon.postgresql.connection import connect
@@ -35,7 +36,6 @@ from scheduler.managed_databases.guest_protocol import (
     StartImport,
     piece_path,
 )
-from scheduler.requests.answers.databases import LogicalDatabase
 from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, needs_postgresql
 from tests.support.old_database import OldServer, old_server
 from tests.support.waiting import until

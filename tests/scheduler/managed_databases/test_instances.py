@@ -6,15 +6,15 @@ import json
 import pytest
 import trio
 
+from scheduler.answers.databases import DatabaseUser, LogicalDatabase, NewUser
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases import postgresql
 from scheduler.records import store
-from scheduler.records.databases import DatabaseState
-from scheduler.records.networks import Direction, FloatingIpRecord, PortRecord, RuleRecord, SecurityGroupRecord
+from scheduler.records.applications.databases import DatabaseState
+from scheduler.records.network.networks import Direction, FloatingIpRecord, PortRecord, RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.requests import database_contents as contents
 from scheduler.requests import databases as requests
-from scheduler.requests.answers.databases import DatabaseUser, LogicalDatabase, NewUser
 from scheduler.requests.projects import SetQuota
 from tests.support.database_models import Data, ModelGuest
 from tests.support.databases import GIB, OPERATOR, database_cloud

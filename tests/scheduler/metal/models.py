@@ -13,11 +13,11 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from scheduler import installer_protocol as protocol
 from scheduler.bmc.login import BmcError
 from scheduler.bmc.vendors import Vendor
 from scheduler.errors import RequestError
-from scheduler.installer_protocol import Call, Caller, Disk, Download, Inventory, Nic, Order, Reply, Report
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Call, Caller, Disk, Download, Inventory, Nic, Order, Reply, Report
 from scheduler.requests.machines import ChooseBoot, InstallerCall
 from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
 

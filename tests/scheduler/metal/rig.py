@@ -15,13 +15,13 @@ from unittest.mock import patch
 import trio
 
 from ringstead.api.core.rights import may
+from scheduler.answers.machines import MachineDetails
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.records.secrets import PoolSecrets
 from scheduler.requests import machines
-from scheduler.requests.answers.machines import MachineDetails
 from scheduler.service.service import Caller
 from scheduler.tasks.executor import ExecutorSettings
 from tests.scheduler.lifecycle.world import EPOCH_S, World, memory_engine

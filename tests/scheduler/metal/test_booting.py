@@ -12,7 +12,7 @@ from scheduler.bmc.login import BmcError, BmcRefusal
 from scheduler.bmc.vendors import Vendor
 from scheduler.metal.tasks import sightings
 from scheduler.metal.tasks.sightings import Sighting
-from scheduler.records.machines import MachineState
+from scheduler.records.infrastructure.machines import MachineState
 from scheduler.requests import machines
 from tests.scheduler.metal.models import ModelMachine
 from tests.scheduler.metal.rig import Rig

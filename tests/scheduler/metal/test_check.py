@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 import trio
 
+from scheduler.answers.machines import MachineDetails
 from scheduler.bmc.login import BmcError
 from scheduler.errors import ServiceError
 from scheduler.metal.check_report import skipped_ways
-from scheduler.records.machines import MachineState
+from scheduler.records.infrastructure.machines import MachineState
 from scheduler.requests import machines
-from scheduler.requests.answers.machines import MachineDetails
 from tests.scheduler.metal.models import ModelMachine
 from tests.scheduler.metal.rig import Rig
 

@@ -9,17 +9,17 @@ import pytest
 import trio
 
 from ringstead.control_data import held_tasks
-from scheduler import installer_protocol as protocol
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.installer_protocol import Call, Disk, Inventory, Nic
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Call, Disk, Inventory, Nic
 from scheduler.lifecycle.failover.bmcs import save_bmc
 from scheduler.lifecycle.failover.fencing import stored_login
 from scheduler.metal import installers
 from scheduler.metal.recognition import same_uuid
 from scheduler.records import store
-from scheduler.records.bmcs import BmcRecord
-from scheduler.records.machines import InstallerRecord, MachineState
+from scheduler.records.infrastructure.bmcs import BmcRecord
+from scheduler.records.infrastructure.machines import InstallerRecord, MachineState
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import HostRecord, PoolRecord
 from scheduler.requests import machines

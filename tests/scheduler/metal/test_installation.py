@@ -11,11 +11,11 @@ import trio
 
 from scheduler.drivers.replication import RING_SR
 from scheduler.errors import ServiceError
-from scheduler.installer_protocol import UNKNOWN_DEVICE
+from scheduler.formats.installer_protocol import UNKNOWN_DEVICE
 from scheduler.lifecycle.failover.fencing import forget_bmc
 from scheduler.placement.claim import Claim, DiskShare
 from scheduler.records import store
-from scheduler.records.machines import MachineState
+from scheduler.records.infrastructure.machines import MachineState
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import Firmware, ImageRecord, TaskRecord, Visibility
 from scheduler.requests import images, machines

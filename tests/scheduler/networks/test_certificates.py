@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs7, pkcs12
 
 from scheduler.networks.balancers.certificates import BadCertificate, as_pem, parse, parse_apart
-from scheduler.parser_pool import open_parser_pool
+from scheduler.parsing.parser_pool import open_parser_pool
 
 ROOT = trustme.CA()
 MIDDLE = ROOT.create_child_ca()

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from scheduler.drivers.networking import Flow
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.flows import Member, check_enforceable, compile_flows, enforceable_rules
-from scheduler.records.networks import Direction, RuleRecord
+from scheduler.records.network.networks import Direction, RuleRecord
 
 NIC = Member("02:00:00:00:00:01", "10.0.0.2")
 PEER = Member("02:00:00:00:00:02", "10.0.0.3", ("peers",))

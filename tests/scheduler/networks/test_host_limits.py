@@ -14,7 +14,7 @@ from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, N
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import GROUPS_MAX
 from scheduler.networks.rules import NewRule
-from scheduler.records.quota_table import COUNTED
+from scheduler.records.quotas.quota_table import COUNTED
 from scheduler.requests import balancers, networks, ports, routers, security_groups
 from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
 from tests.scheduler.served import served_cloud

@@ -19,7 +19,7 @@ from scheduler.networks import flows, layout
 from scheduler.networks.operations import keeper
 from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
-from scheduler.records.networks import Direction
+from scheduler.records.network.networks import Direction
 from scheduler.requests import networks, routers, servers
 from scheduler.requests import security_groups as groups
 from scheduler.xen.verbs import traffic as driver

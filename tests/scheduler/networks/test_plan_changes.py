@@ -18,9 +18,10 @@ from scheduler.networks.plan.build import build_plan, rebuild_plan
 from scheduler.networks.plan.reader import PlanReader
 from scheduler.networks.plan.records import Site, read_records
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.guest_services import GuestServicesRecord
-from scheduler.records.networks import (
+from scheduler.records.caches.server_cache import ServerCache
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.compute.guest_services import GuestServicesRecord
+from scheduler.records.network.networks import (
     AddressRecord,
     Direction,
     FloatingIpRecord,
@@ -33,7 +34,6 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.schema import open_database, sqlite_url
-from scheduler.records.server_cache import ServerCache
 from scheduler.records.types import ServerRecord, ServerState
 
 SITE = Site(Cluster(), {})

@@ -17,7 +17,7 @@ from scheduler.networks.operations import keeper
 from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
-from scheduler.records.networks import Direction, Protection
+from scheduler.records.network.networks import Direction, Protection
 from scheduler.requests import hosts, networks, routers, server_changes, servers
 from scheduler.requests import security_groups as groups
 from scheduler.xen.networking import nics

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from scheduler.drivers.network_plan import Rule
 from scheduler.records import store
-from scheduler.records.networks import RuleRecord
+from scheduler.records.network.networks import RuleRecord
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.types import PoolRecord
 from scheduler.requests import security_groups as groups

@@ -16,7 +16,7 @@ from scheduler.networks.operations.port_security import WantedPair
 from scheduler.networks.ports import NewNic
 from scheduler.networks.rules import NewRule
 from scheduler.records import store
-from scheduler.records.networks import Direction, RuleRecord
+from scheduler.records.network.networks import Direction, RuleRecord
 from scheduler.records.types import PoolRecord
 from scheduler.requests import networks, ports, qos_policies, servers
 from scheduler.requests import security_groups as groups

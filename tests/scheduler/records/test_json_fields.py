@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from ringstead.services.controller.answers import plain
-from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
+from scheduler.records.mapping.json_fields import OMIT_DEFAULT, JsonFields
 from scheduler.records.types import ServerOptions, ServerRecord, ServerState
 
 

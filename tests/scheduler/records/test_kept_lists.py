@@ -13,10 +13,12 @@ import pytest
 from ringstead.api.compute.views import server_texts, server_views
 from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.servers.summaries import Summaries
-from scheduler.records import networks, server_cache, store, types
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records import store, types
+from scheduler.records.caches import server_cache
+from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.infrastructure.zones import ReportedZonesRecord
+from scheduler.records.network import networks
 from scheduler.records.types import ServerOptions, ServerRecord, ServerState
-from scheduler.records.zones import ReportedZonesRecord
 from scheduler.tasks import tasks
 
 ODD = 'a "b", \\ ü\n[😀]'

@@ -11,9 +11,9 @@ import pytest
 from sqlalchemy import Engine, MetaData
 
 from ringstead.api.core.rights import may
-from scheduler.records.columns import derive_table
-from scheduler.records.declaration import Owner, Stored
 from scheduler.records.kinds import BY_NAME, KINDS
+from scheduler.records.mapping.columns import derive_table
+from scheduler.records.mapping.declaration import Owner, Stored
 from scheduler.records.store import from_row
 from scheduler.records.types import Visibility
 from scheduler.requests.base import Resource

@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 from sqlalchemy import JSON, Boolean, Column, Connection, Engine, LargeBinary, String, Table
 
-from scheduler import quotas
-from scheduler.records import project_bytes, schema, store
+from scheduler.records import schema, store
+from scheduler.records.applications.stacks import StackRecord, StackSourceRecord
 from scheduler.records.kinds import KINDS
-from scheduler.records.quota_table import RECORD_BYTES
-from scheduler.records.stacks import StackRecord, StackSourceRecord
+from scheduler.records.quotas import project_bytes
+from scheduler.records.quotas.quota_table import RECORD_BYTES
 from scheduler.sql.metadata import METADATA
+from scheduler.transactions import quotas
 
 DECLARED = [kind.stored for kind in KINDS if kind.stored]
 COUNTED = [each for each in DECLARED if each.part_of or each.project in METADATA.tables[each.table].c]

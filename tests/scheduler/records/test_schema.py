@@ -15,7 +15,7 @@ from sqlalchemy import Connection, Engine, inspect, text
 
 import scheduler.claims.tables
 import scheduler.records.store  # noqa: F401 (tables register themselves)
-from scheduler.records.early_layouts import EARLY_LAYOUTS
+from scheduler.records.mapping.early_layouts import EARLY_LAYOUTS
 from scheduler.records.schema import DatabaseUnusable, open_database, sqlite_url
 from scheduler.records.tables import TABLES
 from scheduler.sql.metadata import METADATA

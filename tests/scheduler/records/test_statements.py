@@ -6,7 +6,8 @@ import pytest
 from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.exc import IntegrityError, StatementError
 
-from scheduler.records import networks, store
+from scheduler.records import store
+from scheduler.records.network import networks
 from scheduler.records.tables import FLAVORS
 from scheduler.records.types import FlavorRecord
 from scheduler.sql import statements

@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import Engine, text
 
 from scheduler.records import store
-from scheduler.records.networks import SecurityGroupRecord
+from scheduler.records.network.networks import SecurityGroupRecord
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.records.types import (
     FlavorRecord,

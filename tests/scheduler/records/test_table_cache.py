@@ -11,9 +11,9 @@ import pytest
 from sqlalchemy import Engine
 
 from scheduler.records import store
-from scheduler.records.networks import SecurityGroupRecord
+from scheduler.records.caches.table_cache import TableCache
+from scheduler.records.network.networks import SecurityGroupRecord
 from scheduler.records.schema import open_database, sqlite_url
-from scheduler.records.table_cache import TableCache
 from scheduler.sql.changes import KEYS_MAX
 
 

@@ -13,11 +13,11 @@ from contextlib import suppress
 import pytest
 
 from bench.exports import CLUSTER, Content, descriptor, vma, write_manifest, write_ova, write_vmdk
+from scheduler.formats.zstd import zstd
 from scheduler.server_import.describer import describe_confined
 from scheduler.server_import.local_files import chunks, parts_of
 from scheduler.server_import.machine import BadFile, sorted_notes
 from scheduler.server_import.reading import describe, describe_packed, open_export
-from scheduler.zstd import zstd
 
 RAW = random.Random(1).randbytes(70_000).ljust(5 * CLUSTER, b"\0") + (b"x" + bytes(9000)) * 9
 RAW = RAW.ljust(1 << 20, b"\0") + b"end" * 512

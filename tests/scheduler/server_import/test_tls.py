@@ -24,7 +24,7 @@ from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage
 from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.wire import Access
-from scheduler.parser_pool import FairTurns
+from scheduler.parsing.parser_pool import FairTurns
 from scheduler.server_import.local_files import parts_of
 from scheduler.server_import.reading import fingerprint
 from scheduler.server_import.worker import Job

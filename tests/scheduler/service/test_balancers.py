@@ -9,7 +9,6 @@ import pytest
 from sqlalchemy import select
 
 from ringstead.api.core.rights import may
-from scheduler import parser_pool
 from scheduler.drivers import network_plan
 from scheduler.drivers.fabric import BalancerStatus, BuiltPlan
 from scheduler.networks.balancers.certificates import BadCertificate
@@ -29,9 +28,10 @@ from scheduler.networks.guest_services import store_settings
 from scheduler.networks.operations.plan_source import RecordedPlan
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
+from scheduler.parsing import parser_pool
 from scheduler.records import store
-from scheduler.records.guest_services import GuestServicesRecord
-from scheduler.records.networks import AddressRecord, PortRecord, Protection, SubnetRecord
+from scheduler.records.compute.guest_services import GuestServicesRecord
+from scheduler.records.network.networks import AddressRecord, PortRecord, Protection, SubnetRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.requests import balancers, networks, ports
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates

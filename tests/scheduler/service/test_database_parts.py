@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ringstead.api.core.rights import may
+from scheduler.answers.networks import Gateway
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.backups.schedules import ScheduleSettings, sources_of
@@ -22,13 +23,17 @@ from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import SubnetChange
 from scheduler.networks.ports import NewNic
 from scheduler.records import store
-from scheduler.records.backups import ScheduleRecord
-from scheduler.records.databases import DatabaseRecord, DatabaseState, RepositoryDescription, RepositoryRecord
-from scheduler.records.networks import FloatingIpRecord, Protection, RuleRecord, SubnetRecord
+from scheduler.records.applications.databases import (
+    DatabaseRecord,
+    DatabaseState,
+    RepositoryDescription,
+    RepositoryRecord,
+)
+from scheduler.records.network.networks import FloatingIpRecord, Protection, RuleRecord, SubnetRecord
 from scheduler.records.types import ServerRecord
+from scheduler.records.volume.backups import ScheduleRecord
 from scheduler.requests import alarms, backups, guests, images, networks, ports, routers, servers, volumes
 from scheduler.requests import security_groups as groups
-from scheduler.requests.answers.networks import Gateway
 from scheduler.requests.base import Request
 from scheduler.requests.projects import ClearProject
 from scheduler.service.compute import servers as server_handlers

@@ -20,10 +20,10 @@ from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.failover import bmcs
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
-from scheduler.records.machines import MachineRecord, MachineState
+from scheduler.records.infrastructure.machines import MachineRecord, MachineState
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerState, TaskRecord, TaskState
+from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.requests import hosts, servers
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import EvacuateServer, FenceHost, ForceHostDown, SetHostBmc, ShowHostFencing

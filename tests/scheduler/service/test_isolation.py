@@ -12,6 +12,8 @@ import pytest
 from sqlalchemy import select
 
 from ringstead.api.core.rights import may
+from scheduler.answers.images import TemplateDetails
+from scheduler.answers.networks import Gateway
 from scheduler.drivers.hypervisor import PowerAction, Unreachable
 from scheduler.drivers.networking import networking_of
 from scheduler.errors import ErrorKind, ServiceError
@@ -26,14 +28,14 @@ from scheduler.networks.operations.subnet_pools import PoolSettings
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic, WantedAddress
 from scheduler.records import store
-from scheduler.records.balancers import (
+from scheduler.records.kinds import BY_NAME
+from scheduler.records.mapping.declaration import Owner
+from scheduler.records.network.balancers import (
     ListenerRecord,
     MemberPoolRecord,
     MemberRecord,
 )
-from scheduler.records.declaration import Owner
-from scheduler.records.kinds import BY_NAME
-from scheduler.records.networks import (
+from scheduler.records.network.networks import (
     NetworkRecord,
     PortForwardingRecord,
     PortRecord,
@@ -41,7 +43,7 @@ from scheduler.records.networks import (
     RuleRecord,
     SecurityGroupRecord,
 )
-from scheduler.records.qos import QosPolicyRecord
+from scheduler.records.network.qos import QosPolicyRecord
 from scheduler.records.types import (
     ServerRecord,
     SnapshotRecord,
@@ -61,8 +63,6 @@ from scheduler.requests import (
     volumes,
 )
 from scheduler.requests import security_groups as groups
-from scheduler.requests.answers.images import TemplateDetails
-from scheduler.requests.answers.networks import Gateway
 from scheduler.requests.base import InProject, Request, Resource
 from scheduler.requests.images import UpdateImage
 from scheduler.requests.pools import SetPool

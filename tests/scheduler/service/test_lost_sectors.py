@@ -26,7 +26,7 @@ from scheduler.lifecycle.ring_upkeep.lost_sectors import LISTED_MAX
 from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.lost import LOSSES_MAX
 from scheduler.records import store
-from scheduler.records.backups import BackupDisk, BackupRecord, BackupState, SourceKind
+from scheduler.records.volume.backups import BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.requests.ring_upkeep import RepairRingDisks
 from scheduler.requests.servers import SnapshotServer
 from scheduler.requests.storage import ShowRingHealth

@@ -13,7 +13,7 @@ from scheduler.lifecycle.health.facts import read_facts
 from scheduler.lifecycle.servers.default_flavors import add_to_new_cloud
 from scheduler.networks import nodes
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.ports import SetNodePorts, ShowNodePorts

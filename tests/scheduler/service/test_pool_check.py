@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from scheduler.answers.pools import ExerciseProgress
 from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.errors import ErrorKind, ServiceError
@@ -16,7 +17,6 @@ from scheduler.lifecycle.actions.pool_check import REMOVAL
 from scheduler.placement.claim import Batch, Claim, HostShare
 from scheduler.pools.placement_requests import memory_claim_mib
 from scheduler.requests import images
-from scheduler.requests.answers.pools import ExerciseProgress
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 from scheduler.service.service import Caller
 from scheduler.tasks import machine

@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy import Connection, Engine
 
 from scheduler.records import store
-from scheduler.records.networks import NetworkQuotaRecord
-from scheduler.records.stacks import DeletedStackRecord, StackEventRecord, StackRecord, StackSourceRecord
+from scheduler.records.applications.stacks import DeletedStackRecord, StackEventRecord, StackRecord, StackSourceRecord
+from scheduler.records.network.networks import NetworkQuotaRecord
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.service.infrastructure import records_health, records_upkeep
 from scheduler.sql.database import Database

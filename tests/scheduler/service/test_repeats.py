@@ -18,7 +18,6 @@ import pytest
 import trio
 from sqlalchemy import select
 
-from scheduler import references
 from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.first_boot.keys import generate
@@ -36,8 +35,8 @@ from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
 from scheduler.networks.rules import NewRule
 from scheduler.records import store
-from scheduler.records.networks import Direction, SecurityGroupRecord
-from scheduler.records.quota_table import COUNTED
+from scheduler.records.network.networks import Direction, SecurityGroupRecord
+from scheduler.records.quotas.quota_table import COUNTED
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import GroupRecord, HostRecord, ServerRecord
 from scheduler.requests.qos_policies import Limit
@@ -45,6 +44,7 @@ from scheduler.server_import.machine import Disk, Machine
 from scheduler.service.network import routers
 from scheduler.service.service import Caller, CloudService, handlers
 from scheduler.tasks import tasks
+from scheduler.transactions import references
 from tests.scheduler.records.conftest import engine as engine
 from tests.scheduler.service.test_service import REQUESTS, sample
 from tests.scheduler.site import MIB, running_site

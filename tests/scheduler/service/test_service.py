@@ -16,6 +16,7 @@ from sqlalchemy import select
 from trio.testing import MockClock
 
 import scheduler.requests
+from scheduler.answers.pools import NetworkDetails
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.import_operations import NewImport
@@ -23,7 +24,6 @@ from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.placement.claim import Quota
 from scheduler.records.types import ServerRecord
 from scheduler.requests import pools, servers, tasks, volumes
-from scheduler.requests.answers.pools import NetworkDetails
 from scheduler.requests.base import InProject, Request, Resource
 from scheduler.service.service import Caller, CloudService, handlers, handles
 from scheduler.sql.metadata import METADATA

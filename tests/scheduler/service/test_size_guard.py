@@ -12,9 +12,10 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import ErrorKind, QuotaExceeded, ServiceError
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.servers.new_server import NewServer
-from scheduler.records import project_bytes, store
-from scheduler.records.networks import NetworkQuotaRecord
-from scheduler.records.stacks import StackRecord, StackSourceRecord
+from scheduler.records import store
+from scheduler.records.applications.stacks import StackRecord, StackSourceRecord
+from scheduler.records.network.networks import NetworkQuotaRecord
+from scheduler.records.quotas import project_bytes
 from scheduler.records.types import ServerRecord
 from scheduler.requests.projects import SetNetworkQuota, ShowNetworkQuota
 from scheduler.requests.servers import CreateGroup, CreateServer, DeleteServer, SetServer, SwitchServer

@@ -9,8 +9,8 @@ from scheduler.libvirt.network import proxies
 from scheduler.networks.operations.subnets import NewSubnet
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord, DatabaseState
-from scheduler.records.networks import PortRecord, SubnetRecord
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
+from scheduler.records.network.networks import PortRecord, SubnetRecord
 from scheduler.records.secrets import PoolSecrets
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.routers import CreateRouter

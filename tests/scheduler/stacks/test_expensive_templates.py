@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from ringstead.services.controller.wire import encode_answer
-from scheduler.parser_pool import open_parser_pool
+from scheduler.parsing.parser_pool import open_parser_pool
 from scheduler.requests.stacks import ShowStack, ShowStackDocuments
 from scheduler.stacks.hot import limits
 from tests.ringstead.api.console.visitor import new_visitor

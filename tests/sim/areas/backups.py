@@ -29,15 +29,15 @@ from scheduler.backups.manifest import Damaged, Manifest, encode
 from scheduler.backups.repository import Repository
 from scheduler.drivers.hypervisor import DiskFacts, Gone, ImageFormat, TryAgain
 from scheduler.errors import SchedulerError
+from scheduler.formats.zstd import zstd
 from scheduler.lifecycle.backups import operations, planner, recovery, schedules
 from scheduler.lifecycle.volumes import volume_operations
-from scheduler.records.backups import BackupRecord, BackupState
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.tasks import tasks
 from scheduler.tasks.executor import Executor, ExecutorSettings
 from scheduler.tasks.tools import LostLease
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from scheduler.transactions.operations import TransactionContext
-from scheduler.zstd import zstd
 from tests.scheduler.lifecycle.world import EPOCH_S, MIB
 from tests.scheduler.lifecycle.world import World as Cloud
 from tests.sim.area import MILD, Area, Canary, small

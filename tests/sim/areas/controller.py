@@ -53,7 +53,7 @@ from scheduler.lifecycle.servers import creation_operations, server_operations, 
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records import store
-from scheduler.records.pool_notes import write_note
+from scheduler.records.infrastructure.pool_notes import write_note
 from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
 from scheduler.requests.volumes import RevertVolume

@@ -1,6 +1,6 @@
 """A named backup of a deleted database instance."""
 
-from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState
+from scheduler.records.applications.databases import DatabaseBackupRecord, DatabaseBackupState
 from tests.support.resources import Sample
 from tests.support.resources.database_instances import instance_records
 

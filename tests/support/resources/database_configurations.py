@@ -2,7 +2,7 @@
 
 import uuid
 
-from scheduler.records.databases import DatabaseConfigurationRecord
+from scheduler.records.applications.databases import DatabaseConfigurationRecord
 from tests.support.resources import Sample
 
 

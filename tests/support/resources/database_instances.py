@@ -4,8 +4,13 @@ import uuid
 
 import pytest
 
-from scheduler.records.databases import DatabaseRecord, DatabaseState, RepositoryDescription, RepositoryRecord
-from scheduler.requests.answers.databases import Datastore
+from scheduler.answers.databases import Datastore
+from scheduler.records.applications.databases import (
+    DatabaseRecord,
+    DatabaseState,
+    RepositoryDescription,
+    RepositoryRecord,
+)
 from scheduler.service.database import checks, creation
 from tests.support.resources import Sample
 

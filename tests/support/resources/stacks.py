@@ -1,6 +1,6 @@
 """A stack with one resource that does nothing."""
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.requests.stacks import CreateStack
 from tests.support.resources import Sample
 

@@ -12,10 +12,10 @@ from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.waiting import in_turn
-from scheduler.records.networks import NetworkRecord
+from scheduler.answers.networks import FloatingIpDetails, NetworkDetails
+from scheduler.records.network.networks import NetworkRecord
 from scheduler.records.types import ServerRecord
 from scheduler.requests import routers
-from scheduler.requests.answers.networks import FloatingIpDetails, NetworkDetails
 from scheduler.requests.networks import ListNetworks
 
 _UNSET: Final = dict.fromkeys(

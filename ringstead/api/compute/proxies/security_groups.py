@@ -14,14 +14,14 @@ from ringstead.api.core.errors import ApiError, conflict_is_400
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import page
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.answers.networks import RuleDetails, SecurityGroupDetails
 from scheduler.drivers.network_plan import ANY
 from scheduler.networks.operations.notes import Notes
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule
 from scheduler.pools.links import UUID
-from scheduler.records.networks import Direction
+from scheduler.records.network.networks import Direction
 from scheduler.requests import security_groups as groups
-from scheduler.requests.answers.networks import RuleDetails, SecurityGroupDetails
 from scheduler.requests.ports import ListPorts
 from scheduler.transactions.display_names import displayed
 

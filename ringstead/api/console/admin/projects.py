@@ -35,7 +35,7 @@ from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import Call
 from ringstead.api.identity.projects import delete_empty_project
 from ringstead.settings.sizes import size_text
-from scheduler.records.quota_table import CLAIMED, OF_RECORDS, QUOTAS
+from scheduler.records.quotas.quota_table import CLAIMED, OF_RECORDS, QUOTAS
 from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota
 
 routes = Routes()

@@ -8,8 +8,8 @@ from functools import wraps
 
 from ringstead.api.console.frame.view import Block, Done, Notice, Refused
 from ringstead.api.console.frame.visit import Visit
+from scheduler.answers.scaling_stacks import UNCHECKED, ScalingStack, stopped_between, warning_of
 from scheduler.errors import ServiceError
-from scheduler.requests.answers.scaling_stacks import UNCHECKED, ScalingStack, stopped_between, warning_of
 from scheduler.requests.stacks import ListScalingStacks
 
 Action = Callable[[Visit], Awaitable[Done]]

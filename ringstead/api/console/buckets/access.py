@@ -22,7 +22,6 @@ from proxy.identity.user_store import UserStore
 from proxy.s3.xml import document, element
 from proxy.store.bucket_settings.grants import EVERYBODY, READ, USERS, Grant
 from proxy.store.bucket_settings.settings import OWNER_ENFORCED, READ_ACL, WRITE_ACL, is_public
-from ring.messages import short_message
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.readers import Readers, readers_of
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
@@ -41,6 +40,7 @@ from ringstead.api.console.frame.view import (
     Table,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead_common.messages import short_message
 
 routes = Routes()
 

@@ -14,7 +14,7 @@ import mimetypes
 from typing import Final
 from urllib.parse import quote
 
-from ring.text import UTF16_MARKS
+from ringstead_common.text import UTF16_MARKS
 
 TEXT_BYTES_MAX: Final = 64 << 10
 IMAGE_BYTES_MAX: Final = 32 << 20

@@ -16,7 +16,7 @@ from scheduler.alarms.event_types import EVENT_TYPES, STATE_CHANGE
 from scheduler.alarms.meters import GAUGES, METERS, group_query, periods_for
 from scheduler.alarms.settings import settings_of
 from scheduler.alarms.wording import RELATIONS, span_text
-from scheduler.records.alarms import (
+from scheduler.records.applications.alarms import (
     ACTION_LISTS,
     ALARM,
     EVENT,

@@ -27,9 +27,9 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from scheduler.alarms.actions import without_secret
 from scheduler.alarms.wording import entry_text, entry_title, windows_text
-from scheduler.records.alarms import ACTION_LISTS, ALARM, NO_DATA, OK, AlarmRecord
+from scheduler.answers.alarms import AlarmDetails
+from scheduler.records.applications.alarms import ACTION_LISTS, ALARM, NO_DATA, OK, AlarmRecord
 from scheduler.requests.alarms import DeleteAlarm, ListAlarmHistory, ListAlarms, ShowAlarm, UpdateAlarm
-from scheduler.requests.answers.alarms import AlarmDetails
 from scheduler.transactions.display_names import displayed
 
 routes = Routes()

@@ -29,9 +29,9 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
-from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+from scheduler.answers.storage import Protection
+from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.requests import backups
-from scheduler.requests.answers.storage import Protection
 from scheduler.requests.tasks import ListTasks
 from scheduler.tasks.task_data.common import Uses
 

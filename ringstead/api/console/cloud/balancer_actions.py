@@ -21,7 +21,7 @@ from scheduler.errors import RequestError, ServiceError
 from scheduler.networks.balancers import wanted
 from scheduler.networks.balancers.configuration import Configuration
 from scheduler.networks.balancers.rules import HTTP_CHECKS, HTTP_LISTENERS
-from scheduler.records.balancers import BalancerRecord, Common, MonitorRecord
+from scheduler.records.network.balancers import BalancerRecord, Common, MonitorRecord
 from scheduler.requests import balancers
 from scheduler.requests.certificates import ListCertificates
 from scheduler.requests.networks import ListSubnets

@@ -14,11 +14,11 @@ from ringstead.api.console.frame.tables import natural
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Link, Notice, Page, Table
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.answers.networks import BalancerDetails
 from scheduler.networks.balancers.configuration import Configuration, member_text
 from scheduler.networks.balancers.rules import HTTP_CHECKS
 from scheduler.networks.balancers.status import Operating, Provisioning
-from scheduler.records.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
-from scheduler.requests.answers.networks import BalancerDetails
+from scheduler.records.network.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
 from scheduler.requests.balancers import ListBalancers, ShowBalancer
 from scheduler.requests.certificates import ListCertificates
 from scheduler.requests.ports import ListPorts

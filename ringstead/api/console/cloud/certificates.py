@@ -13,7 +13,7 @@ from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Cell, Code, Done, Field, Form, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
-from scheduler.requests.answers.networks import CertificateDetails
+from scheduler.answers.networks import CertificateDetails
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 from scheduler.transactions.display_names import displayed
 

@@ -19,9 +19,9 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.tables import natural
 from ringstead.api.console.frame.view import Badge, Button, Code, Custom, Link, Page, Table
 from ringstead.api.console.frame.visit import Visit
+from scheduler.answers.networks import BalancerDetails, NetworkDetails, RouterDetails
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.networks.balancers.status import Operating
-from scheduler.requests.answers.networks import BalancerDetails, NetworkDetails, RouterDetails
 from scheduler.requests.balancers import ListBalancers
 from scheduler.requests.networks import ListNetworks
 from scheduler.requests.ports import ListPorts

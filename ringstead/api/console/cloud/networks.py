@@ -28,11 +28,11 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
+from scheduler.answers.networks import NetworkDetails, NetworkUser, PortDetails, SubnetDetails
 from scheduler.networks.operations.fabric import is_libvirt_only
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet, SubnetChange
-from scheduler.records.networks import NetworkRecord, Protection
+from scheduler.records.network.networks import NetworkRecord, Protection
 from scheduler.requests import networks, ports
-from scheduler.requests.answers.networks import NetworkDetails, NetworkUser, PortDetails, SubnetDetails
 from scheduler.transactions.display_names import displayed
 
 routes = Routes()

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ring.messages import short_message
 from ringstead.api.console.frame.view import Block, Facts, Meter, Notice
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from ringstead_common.messages import short_message
+from scheduler.answers.servers import Preview
 from scheduler.errors import ServiceError
-from scheduler.public_names import zone_label
-from scheduler.requests.answers.servers import Preview
+from scheduler.formats.public_names import zone_label
 from scheduler.requests.base import Request
 from scheduler.requests.projects import ShowQuota
 

@@ -29,11 +29,11 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import port_range
+from scheduler.answers.networks import FloatingIpDetails, ForwardingDetails, Gateway, RouterDetails
 from scheduler.networks.operations.fabric import is_libvirt_only
 from scheduler.networks.operations.port_forwarding import Forwarding
-from scheduler.records.networks import FloatingIpRecord, PortForwardingRecord
+from scheduler.records.network.networks import FloatingIpRecord, PortForwardingRecord
 from scheduler.requests import routers
-from scheduler.requests.answers.networks import FloatingIpDetails, ForwardingDetails, Gateway, RouterDetails
 from scheduler.requests.networks import ListSubnets
 from scheduler.transactions.display_names import displayed
 

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from ringstead.api.console.frame.view import Badge, Cell, Meter, Notice, Table, Tone
+from scheduler.formats.public_names import zone_label
 from scheduler.pools.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
 from scheduler.pools.safety.ring import percent
 from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text
-from scheduler.public_names import zone_label
 
 HEADING: Final = "Survives its host"
 _TONES: Final[Mapping[Safety, Tone]] = {

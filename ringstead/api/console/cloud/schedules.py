@@ -13,7 +13,7 @@ from ringstead.api.console.frame.view import Badge, Done, Field, Form, Page, Ref
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
-from scheduler.records.backups import ScheduleRecord
+from scheduler.records.volume.backups import ScheduleRecord
 from scheduler.requests.backups import CreateSchedule, DeleteSchedule, ListSchedules, SetSchedule
 
 routes = Routes()

@@ -12,11 +12,11 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Button, Done, Field, Form, Link, Page, Table, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import port_range
+from scheduler.answers.networks import RuleDetails
 from scheduler.drivers.network_plan import ANY
 from scheduler.networks.rules import EVERYWHERE, NewRule, traffic_text
-from scheduler.records.networks import Direction, RuleRecord
+from scheduler.records.network.networks import Direction, RuleRecord
 from scheduler.requests import security_groups as groups
-from scheduler.requests.answers.networks import RuleDetails
 
 routes = Routes()
 

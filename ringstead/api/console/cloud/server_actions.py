@@ -21,15 +21,15 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Done, Field, Form, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import pairs, pairs_field, words
+from scheduler.answers.servers import ServerDetails, ServerWork
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.servers.server_operations import POWER_STATES
 from scheduler.networks.ports import NewNic
-from scheduler.public_names import zone_label
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
 from scheduler.requests import networks, security_groups, server_changes, servers
-from scheduler.requests.answers.servers import ServerDetails, ServerWork
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.images import CaptureImage

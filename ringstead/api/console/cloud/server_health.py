@@ -10,7 +10,7 @@ from ringstead.processes.findings import Finding
 from scheduler.pools.links import PoolLink
 from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.words import named
-from scheduler.records.databases import DatabasePart
+from scheduler.records.applications.databases import DatabasePart
 from scheduler.records.types import ServerRecord
 from scheduler.service.server_details import silence_of, stall_of
 from scheduler.transactions.display_names import displayed

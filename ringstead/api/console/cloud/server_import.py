@@ -22,7 +22,7 @@ from ringstead.api.core.call import read_body
 from ringstead.api.core.image_transfer import uploaded_pieces
 from scheduler.drivers.imports import import_verbs
 from scheduler.lifecycle.servers.import_operations import NO_NETWORK
-from scheduler.parser_pool import run_parser
+from scheduler.parsing.parser_pool import run_parser
 from scheduler.records.hardware import CHOICES
 from scheduler.requests.server_imports import PlanImport, UploadImport
 from scheduler.server_import.describer import describe_confined

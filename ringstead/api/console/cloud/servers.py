@@ -37,17 +37,17 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from scheduler.answers.networks import QosPolicyDetails
+from scheduler.answers.servers import ServerDetails
 from scheduler.drivers.metrics import Load
 from scheduler.drivers.stalls import Stall
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.networks.operations.status import NicStatus, ServerStatus
 from scheduler.networks.protection import policy_of
 from scheduler.pools.safety.disks import worst
-from scheduler.public_names import zone_label
-from scheduler.records.networks import Direction, Protection
+from scheduler.records.network.networks import Direction, Protection
 from scheduler.records.types import LEAVE_ZONE, ServerRecord, ServerState
-from scheduler.requests.answers.networks import QosPolicyDetails
-from scheduler.requests.answers.servers import ServerDetails
 from scheduler.requests.ports import ListPorts
 from scheduler.requests.qos_policies import ListQosPolicies
 from scheduler.requests.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers

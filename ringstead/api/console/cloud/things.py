@@ -26,11 +26,11 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.formats.public_names import zone_label
 from scheduler.managed_databases.datastores import is_database_image
 from scheduler.networks.operations.fabric import cluster_fabric
 from scheduler.pools.links import Pools
-from scheduler.public_names import zone_label
-from scheduler.records.databases import DatabasePart
+from scheduler.records.applications.databases import DatabasePart
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.requests.base import Request
 from scheduler.requests.databases import ListDatabaseParts

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from ring.messages import short_message
 from ringstead.api.console.cloud import things
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Block, Custom, Field, Link, Notice, Page, Table
 from ringstead.api.console.frame.visit import Visit
+from ringstead_common.messages import short_message
 from scheduler.errors import ServiceError
 from scheduler.networks.trace.values import Outcome
 from scheduler.requests.ports import TraceConnection

@@ -35,13 +35,13 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import pairs, pairs_field, words
 from ringstead.settings.sizes import exact_size, size_text
+from scheduler.answers.storage import VolumeDetails, VolumeWork
 from scheduler.drivers.limits import RATE_MAX
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.volumes.volume_operations import Notes
-from scheduler.public_names import zone_label
 from scheduler.records.types import VolumeState
 from scheduler.requests import storage, volumes
-from scheduler.requests.answers.storage import VolumeDetails, VolumeWork
 from scheduler.requests.base import Request
 from scheduler.requests.servers import PreviewVolume
 from scheduler.transactions.display_names import displayed

@@ -21,7 +21,7 @@ from ringstead.api.console.frame.site import explained
 from ringstead.api.console.frame.view import Badge, Cell, Link, Tile
 from ringstead.api.core.backend import Backend
 from ringstead.settings.figures import age_text
-from scheduler.requests.answers.storage import Protection
+from scheduler.answers.storage import Protection
 
 FRESH_S: Final = 30.0
 SHOWN_S_MAX: Final = 90.0

@@ -39,7 +39,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.node.planning import holders
 from ringstead.one_machine.layout import DEVICE_WEIGHT, ZONES_MAX
-from scheduler.public_names import zone_label
+from scheduler.formats.public_names import zone_label
 
 routes = Routes()
 

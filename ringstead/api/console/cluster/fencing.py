@@ -10,9 +10,9 @@ from ringstead.api.console.cluster.survey import sentence
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Routes
 from ringstead.api.console.frame.view import Button, Done, Field, Form, Notice, Refused
 from ringstead.api.console.frame.visit import Visit
+from scheduler.answers.hosts import HostDetails
 from scheduler.bmc.login import BmcAddress
 from scheduler.errors import RequestError
-from scheduler.requests.answers.hosts import HostDetails
 from scheduler.requests.hosts import FenceHost, SetHostBmc, ShowHostFencing
 
 routes = Routes()

@@ -26,9 +26,9 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
-from scheduler.public_names import zone_label
+from scheduler.answers.hosts import HostStats
+from scheduler.formats.public_names import zone_label
 from scheduler.records.types import ServerState
-from scheduler.requests.answers.hosts import HostStats
 from scheduler.requests.stats import ListServerStats, ListStorageUsage, ShowHostStats
 
 routes = Routes()

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ringstead.api.console.frame.view import Link, Meter, Tile
 from ringstead.settings.sizes import size_text
-from scheduler.requests.answers.hosts import HostStats, StorageUsage
+from scheduler.answers.hosts import HostStats, StorageUsage
 
 
 def host_tiles(stats: Sequence[HostStats], storage: Sequence[StorageUsage]) -> list[Tile]:

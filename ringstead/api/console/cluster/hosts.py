@@ -24,11 +24,11 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.answers.hosts import HostDetails
+from scheduler.answers.pools import Reconciled
 from scheduler.drivers.access import OPENSSL_COMMAND
 from scheduler.drivers.table import LIBVIRT
-from scheduler.public_names import zone_label
-from scheduler.requests.answers.hosts import HostDetails
-from scheduler.requests.answers.pools import Reconciled
+from scheduler.formats.public_names import zone_label
 from scheduler.requests.hosts import DisableHost, EnableHost, EvacuateHost, ListHosts, Rebalance, SetHost
 from scheduler.requests.pools import AddPool, ListPools, Reconcile, RemovePool
 

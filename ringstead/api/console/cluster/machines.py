@@ -34,10 +34,10 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import decimal_size_text, size_text
-from scheduler.installer_protocol import Inventory
+from scheduler.answers.machines import MachineDetails, MachineWork, Newcomer
+from scheduler.formats.installer_protocol import Inventory
 from scheduler.metal.words import contents_text, disk_type, processors_text, product_text
-from scheduler.records.machines import MachineState
-from scheduler.requests.answers.machines import MachineDetails, MachineWork, Newcomer
+from scheduler.records.infrastructure.machines import MachineState
 from scheduler.requests.machines import (
     AbortMachine,
     AddMachine,

@@ -55,10 +55,10 @@ from ringstead.processes.findings import Finding, worst_first
 from ringstead.processes.ring_disks import of_objects_only, ring_findings
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from scheduler.answers.projects import QuotaDetails
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.pools.safety.ring import RingHealth
 from scheduler.records.types import ServerRecord, TaskRecord
-from scheduler.requests.answers.projects import QuotaDetails
 from scheduler.requests.backups import ShowProtection
 from scheduler.requests.databases import ListDatabases
 from scheduler.requests.projects import ShowQuota

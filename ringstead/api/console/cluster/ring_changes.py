@@ -54,7 +54,7 @@ from ringstead.rings.move_rules import waits
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
-from scheduler.public_names import zone_label
+from scheduler.formats.public_names import zone_label
 
 routes = Routes()
 

@@ -25,8 +25,8 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.answers.hosts import StorageUsage
 from scheduler.pools.safety.words import storage_answer
-from scheduler.requests.answers.hosts import StorageUsage
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.stats import ListStorageUsage
 from scheduler.requests.volumes import ListVolumes

@@ -39,9 +39,9 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.answers.hosts import HostDetails, ZoneDetails
 from scheduler.errors import ServiceError
-from scheduler.public_names import zone_label
-from scheduler.requests.answers.hosts import HostDetails, ZoneDetails
+from scheduler.formats.public_names import zone_label
 from scheduler.requests.hosts import DrainZone, EnableZone, ListHosts, ShowZone
 
 routes = Routes()

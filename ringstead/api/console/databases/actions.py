@@ -18,9 +18,9 @@ from ringstead.api.console.frame.view import Done, Field, Form, Refused, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from ringstead.settings.sizes import exact_size
+from scheduler.answers.databases import Datastore, LogicalDatabase, NewUser
 from scheduler.errors import ServiceError
 from scheduler.requests import databases
-from scheduler.requests.answers.databases import Datastore, LogicalDatabase, NewUser
 from scheduler.transactions.display_names import displayed
 
 routes = Routes()

@@ -33,7 +33,12 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import exact_size
 from scheduler.managed_databases.inheritance import inherited
-from scheduler.records.databases import DatabaseBackupRecord, DatabaseBackupState, DatabaseRecord, RepositoryRecord
+from scheduler.records.applications.databases import (
+    DatabaseBackupRecord,
+    DatabaseBackupState,
+    DatabaseRecord,
+    RepositoryRecord,
+)
 from scheduler.requests import databases
 from scheduler.transactions.display_names import displayed
 

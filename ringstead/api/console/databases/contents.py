@@ -31,9 +31,9 @@ from ringstead.api.console.frame.view import (
     Table,
 )
 from ringstead.api.console.frame.visit import Visit
+from scheduler.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
 from scheduler.errors import ServiceError
 from scheduler.requests import database_contents as contents
-from scheduler.requests.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
 
 routes = Routes()
 

@@ -13,8 +13,8 @@ from ringstead.api.console.cloud.things import key_of
 from ringstead.api.console.cluster.survey import as_sentence
 from ringstead.api.console.frame.view import Badge, Block, Button, Code, Link, Notice, Page
 from ringstead.api.console.frame.visit import Visit
-from scheduler.records.databases import DatabaseRecord, DatabaseState
-from scheduler.requests.answers.databases import DatabaseDetails
+from scheduler.answers.databases import DatabaseDetails
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
 from scheduler.requests.databases import ShowDatabase
 from scheduler.transactions.display_names import displayed
 

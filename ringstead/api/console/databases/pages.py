@@ -38,10 +38,10 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from scheduler.answers.databases import DatabaseDetails
 from scheduler.errors import ServiceError
-from scheduler.public_names import zone_label
-from scheduler.records.databases import RepositoryRecord
-from scheduler.requests.answers.databases import DatabaseDetails
+from scheduler.formats.public_names import zone_label
+from scheduler.records.applications.databases import RepositoryRecord
 from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases, ListDatastores, ShowDatabaseLog
 from scheduler.requests.stats import ShowDatabaseStats
 

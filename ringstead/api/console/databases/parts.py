@@ -17,7 +17,7 @@ from ringstead.api.console.cloud.things import database_parts
 from ringstead.api.console.frame.routes import Route
 from ringstead.api.console.frame.view import Beside, Block, Button, Cell, Facts, Link, Notice, Page, Query, Table
 from ringstead.api.console.frame.visit import Visit
-from scheduler.records.databases import DatabasePart
+from scheduler.records.applications.databases import DatabasePart
 from scheduler.requests.guests import CreateConsoleToken
 from scheduler.service.request_limits import ITEMS_MAX
 from scheduler.transactions.database_parts import is_guarded

@@ -7,8 +7,8 @@ from ringstead.api.console.databases.instance import instance_page, named_instan
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Cell, Code, Done, Field, Form, Page, Refused, Table
 from ringstead.api.console.frame.visit import Visit
-from scheduler.records.databases import DatabaseRecord
-from scheduler.requests.answers.databases import Setting
+from scheduler.answers.databases import Setting
+from scheduler.records.applications.databases import DatabaseRecord
 from scheduler.requests.databases import ListDatabaseConfigurations, ListDatastores, UpdateDatabase
 
 routes = Routes()

@@ -17,7 +17,7 @@ from ringstead.api.console.frame.inputs import Inputs
 from ringstead.api.console.frame.view import Custom, Refused
 from ringstead.errors import UsageError
 from ringstead.settings.figures import parse_moment
-from scheduler.records.databases import BaseBackup, DatabaseBackupRecord, RepositoryRecord
+from scheduler.records.applications.databases import BaseBackup, DatabaseBackupRecord, RepositoryRecord
 from scheduler.transactions.display_names import displayed
 
 _DAY_S: Final = 86_400

@@ -42,7 +42,7 @@ from ringstead.api.core.call import BODY_BYTES_MAX, SIGN_IN_BYTES_MAX, json_resp
 from ringstead.api.core.errors import api_error
 from ringstead.api.forwarding import NO_CONTROLLER
 from ringstead.errors import ClusterDown, RingsteadError
-from scheduler.parser_pool import run_linear_parser
+from scheduler.parsing.parser_pool import run_linear_parser
 from storage_node.http_phrases import phrase_of
 
 log = structlog.get_logger("ringstead.console")

@@ -15,7 +15,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Generic, Literal, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 
-from ring.messages import short_message
+from ringstead_common.messages import short_message
 
 ROOT = "/console"
 

@@ -22,11 +22,11 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Block, Custom, Done, Field, Form, Notice, Refused, Tone, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.stacks.source import read_source, source_fields
+from scheduler.answers.stack_plans import StackPlan
+from scheduler.answers.stacks import StackSummary
 from scheduler.errors import ServiceError
-from scheduler.records.stacks import CREATE, UPDATE
+from scheduler.records.applications.stacks import CREATE, UPDATE
 from scheduler.requests import stacks
-from scheduler.requests.answers.stack_plans import StackPlan
-from scheduler.requests.answers.stacks import StackSummary
 from scheduler.requests.base import Request
 from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
 

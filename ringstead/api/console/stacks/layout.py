@@ -21,7 +21,7 @@ from itertools import pairwise
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from scheduler.requests.answers.stacks import StackResource
+from scheduler.answers.stacks import StackResource
 
 BOX_WIDTH: Final = 164
 BOX_HEIGHT: Final = 66

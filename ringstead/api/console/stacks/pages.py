@@ -15,9 +15,9 @@ from ringstead.api.console.frame.routes import Menu, Routes, cloud
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Link, Notice, Page, Table, Time
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.stacks.resources import resource_blocks, state_badge
-from scheduler.loop_turns import in_turns
-from scheduler.records.stacks import FAILED, IN_PROGRESS, RESUME, ROLLBACK, SUSPEND
-from scheduler.requests.answers.stacks import StackOutput, StackSummary
+from ringstead_common.loop_turns import in_turns
+from scheduler.answers.stacks import StackOutput, StackSummary
+from scheduler.records.applications.stacks import FAILED, IN_PROGRESS, RESUME, ROLLBACK, SUSPEND
 from scheduler.requests.stacks import FindStack, ListStackEvents, ListStackResources, ListStacks, ShowStack
 from scheduler.stacks.hot.limits import NESTING_MAX
 from scheduler.stacks.hot.sizes import Room, Size, size_of

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 from ringstead.api.console.frame.tables import natural
 from ringstead.api.console.frame.view import Badge, Block, Cell, Custom, Link, Table, Tone
 from ringstead.api.console.stacks.layout import BOX_HEIGHT, Node, lay_out
-from scheduler.records import stacks
-from scheduler.requests.answers.stacks import StackResource, StackSummary
+from scheduler.answers.stacks import StackResource, StackSummary
+from scheduler.records.applications import stacks
 
 _WORDS: Final = {
     stacks.CREATE: ("creating", "created"),

@@ -14,8 +14,8 @@ from posixpath import basename
 from ringstead.api.console.frame.inputs import Inputs
 from ringstead.api.console.frame.view import Field, Refused
 from ringstead.api.console.text_lists import pairs, pairs_field
-from scheduler.parser_pool import run_parser
-from scheduler.records.stack_source import StackSource
+from scheduler.parsing.parser_pool import run_parser
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.references import environment_files, template_files
 

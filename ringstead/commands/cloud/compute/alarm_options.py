@@ -6,14 +6,21 @@ from typing import Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.options import combined, given
 from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.cloud.session import Session
 from ringstead.commands.cloud.when import Duration
 from ringstead.errors import UsageError
+from ringstead_common.messages import short
 from scheduler.alarms.meters import GAUGES, METHODS, RATE, WINDOW_S_MAX, group_query, periods_for, slot_s
-from scheduler.records.alarms import ACTION_LISTS, EVENT, GROUP_THRESHOLD, MEMBER_HEALTH, SERVER_THRESHOLD, SEVERITIES
+from scheduler.records.applications.alarms import (
+    ACTION_LISTS,
+    EVENT,
+    GROUP_THRESHOLD,
+    MEMBER_HEALTH,
+    SERVER_THRESHOLD,
+    SEVERITIES,
+)
 from scheduler.requests.balancers import ShowBalancer
 from scheduler.requests.servers import ShowServer
 

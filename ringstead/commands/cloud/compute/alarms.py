@@ -16,7 +16,7 @@ from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 from scheduler.alarms.wording import entry_text, entry_title, windows_text
-from scheduler.records.alarms import ACTION_LISTS, ALARM, NO_DATA, OK
+from scheduler.records.applications.alarms import ACTION_LISTS, ALARM, NO_DATA, OK
 from scheduler.requests.alarms import CreateAlarm, DeleteAlarm, ListAlarmHistory, ListAlarms, ShowAlarm, UpdateAlarm
 
 _COLOURS: Final = {OK: "green", ALARM: "red", NO_DATA: "yellow"}

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.options import combined
 from ringstead.errors import UsageError
+from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.requests.guests import ListKeyPairs
 
@@ -81,7 +81,7 @@ def keys_in(file: BinaryIO) -> str:
 
 
 def _checked_keys(data: bytes, source: str) -> str:
-    from ring.text import NotText, text_of
+    from ringstead_common.text import NotText, text_of
     from scheduler.first_boot.keys import public_keys
 
     try:

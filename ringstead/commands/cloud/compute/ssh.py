@@ -26,19 +26,19 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.following import Progress
 from ringstead.commands.cloud.options import given, project_option
 from ringstead.commands.options import config_option, data_option
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.messages import short
 from scheduler.requests.images import ShowImage
 from scheduler.requests.pools import ListPools
 from scheduler.requests.servers import ShowServer
 
 if TYPE_CHECKING:
     from ringstead.one_machine.hosts.folder import HostsFolder
-    from scheduler.requests.answers.servers import ServerDetails
+    from scheduler.answers.servers import ServerDetails
 
 SSH_PORT: Final = 22
 POLL_S: Final = 0.5

@@ -64,7 +64,7 @@ def add_user(
     session: Session, instance: str, user: str, databases: tuple[str, ...], project: str, **source: Any
 ) -> None:
     """Add a user. Its password is generated and shown once."""
-    from scheduler.requests.answers.databases import NewUser
+    from scheduler.answers.databases import NewUser
 
     password, shown = choose_password(**source)
     request = contents.AddDatabaseUsers(instance, project, (NewUser(user, password, databases),))
@@ -159,7 +159,7 @@ def list_databases(session: Session, instance: str, project: str) -> None:
 @owner_command
 def add_databases(session: Session, instance: str, databases: tuple[str, ...], project: str, **kind: Any) -> None:
     """Add databases. `database user grant` lets users in."""
-    from scheduler.requests.answers.databases import LogicalDatabase
+    from scheduler.answers.databases import LogicalDatabase
 
     request = contents.AddLogicalDatabases(
         instance, project, tuple(LogicalDatabase(name, **kind) for name in databases)

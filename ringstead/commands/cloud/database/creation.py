@@ -110,7 +110,7 @@ def create(
 
     The user's password is generated and shown once. Backups are on from the start.
     """
-    from scheduler.requests.answers.databases import LogicalDatabase, NewUser
+    from scheduler.answers.databases import LogicalDatabase, NewUser
 
     login: Fields = {}
     if empty and (databases or user or ask_password or password_file):
@@ -165,7 +165,7 @@ def _note_hole(repository: Fields, moment_s: float) -> None:
 def _note_dropped(repository: Fields, record: Fields, options: Fields) -> None:
     """Say which of the old instance's growth limit and schedules the new one lacks, although no option changed them."""
     from scheduler.managed_databases.inheritance import inherited
-    from scheduler.records.databases import RepositoryDescription
+    from scheduler.records.applications.databases import RepositoryDescription
 
     source = record["source"]
     upkeep = inherited(RepositoryDescription.of(repository["description"]), record["size_bytes"])

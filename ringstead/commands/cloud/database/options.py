@@ -8,14 +8,14 @@ from typing import Any, BinaryIO, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.logins import PASSWORD_BYTES_MAX
 from ringstead.commands.cloud.options import Decorator, combined, owner_option
 from ringstead.commands.cloud.session import pass_session
 from ringstead.commands.cloud.when import Duration
 from ringstead.commands.sizes import SIZE
 from ringstead.errors import RingsteadError, UsageError
-from scheduler.durations import UNITS_S
+from ringstead_common.durations import UNITS_S
+from ringstead_common.messages import short
 
 PASSWORD_RANDOM_BYTES: Final = 16
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.database.text import range_text
 from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import cloud_command, owner_option, project_option
@@ -17,6 +16,7 @@ from ringstead.commands.cluster.bucket_replicate import POLL_S, print_statuses
 from ringstead.commands.cluster.remotes import with_sites
 from ringstead.commands.output import safe_text
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.messages import short
 from scheduler.requests.databases import PurgeDatabaseRepository, RecoverDatabases
 
 if TYPE_CHECKING:

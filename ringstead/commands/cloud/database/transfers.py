@@ -33,7 +33,7 @@ from ringstead.settings.sizes import size_text
 from scheduler.requests import database_transfers as requests
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.databases import DatabaseTransfer
+    from scheduler.answers.databases import DatabaseTransfer
 
 WAIT_S: Final = 3.0
 RETRY_S: Final = 1.0

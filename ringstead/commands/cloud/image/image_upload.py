@@ -30,7 +30,7 @@ from scheduler.images.formats import BadImage
 from scheduler.images.library import ImageUnreadable
 from scheduler.images.prepare import Prepared, Progress, prepare
 from scheduler.images.scratch import scratch_folder as scratch_folder
-from scheduler.records.templates import DataDisk
+from scheduler.records.compute.templates import DataDisk
 from scheduler.records.types import Firmware
 from scheduler.requests.images import ListImages, RegisterImage
 from scheduler.transactions.operations import check_name

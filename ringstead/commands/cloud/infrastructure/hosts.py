@@ -36,7 +36,7 @@ from scheduler.requests.hosts import (
 from scheduler.requests.pools import ListPools
 
 if TYPE_CHECKING:
-    from scheduler.records.bmcs import BmcRecord
+    from scheduler.records.infrastructure.bmcs import BmcRecord
 
 BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
 

@@ -28,8 +28,8 @@ from ringstead.errors import UsageError
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 
 if TYPE_CHECKING:
+    from scheduler.answers.pools import ExerciseProgress
     from scheduler.drivers.checks import Finding
-    from scheduler.requests.answers.pools import ExerciseProgress
 
 EXIT_FAILURES: Final = 3
 _COLOURS: Final = {"ok": "green", "warning": "yellow", "failure": "red", "skipped": None}

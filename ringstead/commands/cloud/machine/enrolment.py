@@ -19,7 +19,7 @@ from ringstead.settings.sizes import size_text
 from scheduler.requests.machines import AddMachine, DeleteMachine, InspectMachine, ListMachines, SetMachine
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.machines import MachineDetails
+    from scheduler.answers.machines import MachineDetails
 
 _LOGIN_OPTIONS = ("bmc_user", "bmc_password", "bmc_password_file", "fingerprint", "ca_file", "insecure")
 

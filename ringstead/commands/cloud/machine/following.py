@@ -25,7 +25,7 @@ from ringstead.settings.sizes import size_text
 from scheduler.requests.machines import ShowMachine
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.machines import MachineDetails, MachineWork
+    from scheduler.answers.machines import MachineDetails, MachineWork
 
 POLL_S: Final = 0.5
 OUTAGE_S_MAX: Final = 600.0

@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ring.messages import short
-from ring.text import text_of, toml_document
 from ringstead.commands.cloud.infrastructure.hosts import BMC_PASSWORD_VARIABLE
 from ringstead.commands.cloud.logins import read_password, verify_setting
 from ringstead.commands.cloud.machine.options import BOOT_SOURCES, parse_key
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.messages import short
+from ringstead_common.text import text_of, toml_document
 from scheduler.bmc.login import BmcAddress, BmcLogin
 from scheduler.requests.machines import AddMachine, PlanJoin
 

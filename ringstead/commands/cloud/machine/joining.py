@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.logins import FILE
 from ringstead.commands.cloud.machine.enrolment import needs_inspection
 from ringstead.commands.cloud.machine.following import failure_text, follow_all, started_text
@@ -36,11 +35,12 @@ from ringstead.commands.cloud.options import given
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.output import count_text, safe_text
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from ringstead_common.messages import short
 from scheduler.requests.base import Request
 from scheduler.requests.machines import InspectMachine, JoinMachine, ListMachines, PlanJoin, SetMachine, ShowMachine
 
 if TYPE_CHECKING:
-    from scheduler.requests.answers.machines import JoinPlan, MachineDetails
+    from scheduler.answers.machines import JoinPlan, MachineDetails
 
 A = TypeVar("A")
 

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import click
 
-from ring.messages import short
 from ringstead.commands.groups import Group
 from ringstead.commands.options import json_option
 from ringstead.commands.output import print_table, safe_text, size_text
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.messages import short
 from scheduler.metal.image.manifest import FILES, NAME, Manifest
 
 if TYPE_CHECKING:

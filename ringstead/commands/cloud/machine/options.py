@@ -10,13 +10,13 @@ from typing import Any, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.compute.first_boot import take_first_boot_fields
 from ringstead.commands.cloud.infrastructure.hosts import BMC_PASSWORD_VARIABLE
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.options import combined, given
 from ringstead.commands.cloud.session import Session
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.messages import short
 from scheduler.requests.guests import ShowKeyPair
 
 BOOT_SOURCES: Final = ("network", "media")

@@ -22,9 +22,9 @@ from ringstead.settings.sizes import size_text
 from scheduler.metal.words import contents_text, disk_type, disk_uses, processors_text, product_text
 
 if TYPE_CHECKING:
-    from scheduler.installer_protocol import Inventory
-    from scheduler.records.machines import Check
-    from scheduler.requests.answers.machines import JoinPlan, MachineDetails
+    from scheduler.answers.machines import JoinPlan, MachineDetails
+    from scheduler.formats.installer_protocol import Inventory
+    from scheduler.records.infrastructure.machines import Check
 
 
 def command_text(verb: str, name: str, options: str = "") -> str:
@@ -35,7 +35,7 @@ def command_text(verb: str, name: str, options: str = "") -> str:
 def as_json(value: MachineDetails | JoinPlan) -> object:
     """An answer in the form that `show --json` and `list --json` have."""
     from ringstead.services.controller.wire import encode_answer
-    from scheduler.requests.answers.machines import JoinPlan
+    from scheduler.answers.machines import JoinPlan
     from scheduler.requests.machines import PlanJoin, ShowMachine
 
     return encode_answer(PlanJoin("") if isinstance(value, JoinPlan) else ShowMachine(""), value)

@@ -14,8 +14,14 @@ from ringstead.commands.output import count_text
 from ringstead.settings.sizes import decimal_size_text
 
 if TYPE_CHECKING:
-    from scheduler.records.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
-    from scheduler.requests.answers.networks import BalancerDetails
+    from scheduler.answers.networks import BalancerDetails
+    from scheduler.records.network.balancers import (
+        Common,
+        ListenerRecord,
+        MemberPoolRecord,
+        MemberRecord,
+        MonitorRecord,
+    )
 
 WIDTH: Final = 80
 PORTS_LISTED_MAX: Final = 3

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.network.routers import routing_state_text
 from ringstead.commands.cloud.options import given, project_option
@@ -16,6 +15,7 @@ from ringstead.commands.cloud.resources import list_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.messages import short
 from scheduler.requests.routers import (
     AddPortForwarding,
     AttachFloatingIp,

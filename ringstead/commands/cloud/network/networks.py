@@ -49,7 +49,7 @@ def network() -> None:
 def create(session: Session, name: str, project: str, cidr: str | None, protection: str | None, **wanted: Any) -> None:
     """Create a network."""
     from scheduler.networks.operations.subnets import NewNetwork
-    from scheduler.records.networks import Protection
+    from scheduler.records.network.networks import Protection
 
     if cidr is None and (wanted["gateway"] is not None or wanted["range"] or wanted["dns"]):
         raise UsageError("--gateway, --range and --dns describe a subnet: give --subnet too")

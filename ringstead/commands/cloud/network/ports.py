@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from ring import messages
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.database_parts import note_parts
 from ringstead.commands.cloud.options import filled, given, project_option
@@ -15,6 +14,7 @@ from ringstead.commands.cloud.printing import short, show_list, show_pairs
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
+from ringstead_common import messages
 from scheduler.requests.ports import ListPorts, UpdatePort
 
 

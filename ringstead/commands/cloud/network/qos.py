@@ -50,7 +50,7 @@ _policy_options = combined(
 
 def _limits(options: dict[str, Any]) -> tuple[Limit, ...]:
     """Removes them from the options."""
-    from scheduler.records.networks import Direction
+    from scheduler.records.network.networks import Direction
 
     return tuple(Limit(Direction(each), *limit) for each in _DIRECTIONS if (limit := options.pop(each)))
 

@@ -130,8 +130,8 @@ def set_(
     **changes: Any,
 ) -> None:
     """Rename a router, or change its external gateway."""
+    from scheduler.answers.networks import Gateway
     from scheduler.networks.ports import WantedAddress
-    from scheduler.requests.answers.networks import Gateway
 
     if external and no_external:
         raise UsageError("give --external or --no-external, not both")

@@ -52,7 +52,7 @@ def _protocol(context: click.Context, parameter: click.Parameter, value: str) ->
 
 def _rule_text(rule: dict[str, Any]) -> str:
     from scheduler.networks.rules import traffic_text
-    from scheduler.records.networks import RuleRecord
+    from scheduler.records.network.networks import RuleRecord
 
     record = RuleRecord(**{key: value for key, value in rule.items() if key in RuleRecord.__dataclass_fields__})
     remote = rule["remote_cidr"] or f"group {rule['remote_group']}"
@@ -116,7 +116,7 @@ def show(found: Fields) -> Pairs:
 def allow(session: Session, name: str, project: str, egress: bool, **wanted: Any) -> None:
     """Add a rule. PROTOCOL is any, a name such as tcp, or a number. PORTS is 22 or 8000-8010; without it, all."""
     from scheduler.networks.rules import NewRule
-    from scheduler.records.networks import Direction
+    from scheduler.records.network.networks import Direction
 
     rule = NewRule(Direction.EGRESS if egress else Direction.INGRESS, **given(**wanted))
     answer = session.send(AddRule(name, project, rule))

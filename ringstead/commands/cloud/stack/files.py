@@ -6,9 +6,9 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from ring.text import text_of
 from ringstead.errors import UsageError
-from scheduler.records.stack_source import StackSource
+from ringstead_common.text import text_of
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.hot.limits import FILES_MAX, MIB, SOURCE_BYTES_MAX
 from scheduler.stacks.hot.references import environment_files, template_files
 

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ring.messages import short
 from ringstead.commands.cloud.client import CONTROLLER, Controller
 from ringstead.commands.cloud.following import Progress
 from ringstead.commands.cloud.options import cloud_command
 from ringstead.commands.cloud.volume.backup_replicate import fields_of, print_backups, surveyed, with_replicas
 from ringstead.commands.cluster.bucket_replicate import printable
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from ringstead_common.messages import short
 from scheduler.requests.backups import RecoverBackup
 from scheduler.requests.tasks import WaitForTask
 

@@ -20,7 +20,7 @@ from ringstead.commands.control_schedule import control
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
-from scheduler.durations import parse_time_of_day_s
+from ringstead_common.durations import parse_time_of_day_s
 from scheduler.requests.backups import (
     CreateBackup,
     CreateSchedule,

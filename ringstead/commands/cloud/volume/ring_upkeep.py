@@ -26,8 +26,8 @@ from scheduler.requests.ring_upkeep import (
 )
 
 if TYPE_CHECKING:
+    from scheduler.answers.storage import Replacement, RingUpkeep
     from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten, SectorRepair
-    from scheduler.requests.answers.storage import Replacement, RingUpkeep
 
 _NEWEST = "(newest)"
 """The value of --from-backup without a name. An empty name is more likely a mistake in a script."""

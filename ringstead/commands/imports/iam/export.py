@@ -18,8 +18,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, TypeVar
 
-from ring.text import BadJson, json_document
 from ringstead.errors import UsageError
+from ringstead_common.text import BadJson, json_document
 
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 _FILES: Final = tuple(

@@ -24,9 +24,9 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnec
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
-from ring.messages import short
 from ringstead.commands.imports.endpoints import CONNECT_TIMEOUT_S, READ_TIMEOUT_S, Failure
 from ringstead.errors import UsageError
+from ringstead_common.messages import short
 from storage_node.tls_trust import client_context
 
 DOCUMENT_BYTES_MAX: Final = 64 * 1024**2

@@ -15,10 +15,10 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote, urlencode
 
-from ring.messages import short
 from ringstead.commands.imports.endpoints import Retries
 from ringstead.commands.imports.swift.connection import Answer, Connections, Readable, SwiftFailure
 from ringstead.commands.imports.swift.login import Login, Session
+from ringstead_common.messages import short
 
 PAGE_ROWS: Final = 1000
 _THROTTLED: Final = (429, 498, 529)

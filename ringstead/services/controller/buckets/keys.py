@@ -13,7 +13,7 @@ from proxy.identity.directory import IamUser
 from proxy.identity.directory_store import read_directory
 from ringstead.services.controller.buckets.client import Client
 from ringstead.services.controller.buckets.lifetime import require
-from scheduler.requests.answers.buckets import BucketKeyDetails
+from scheduler.answers.buckets import BucketKeyDetails
 from scheduler.requests.buckets import DeleteBucketKey, PutBucketKey, ShowBucketKey
 
 _POLICY: Final = "stack-buckets"

@@ -50,8 +50,8 @@ from proxy.swift.paths import check_lengths
 from proxy.swift.settings import SwiftSettings
 from ringstead.services.controller.buckets import settings
 from ringstead.services.controller.buckets.client import Client, refusals
+from scheduler.answers.buckets import BucketDetails
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.requests.answers.buckets import BucketDetails
 from scheduler.requests.buckets import CheckBucket, DeleteBucket, PutBucket, ShowBucket
 from storage_node.wire.operations import PutCatalog
 

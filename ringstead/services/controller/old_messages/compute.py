@@ -12,7 +12,7 @@ from scheduler.drivers.limits import check_disk_bytes
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.servers.new_server import NewServer
-from scheduler.records.templates import Template
+from scheduler.records.compute.templates import Template
 from scheduler.records.types import Firmware
 from scheduler.requests import guests, hosts, images, pools, projects, server_changes, servers, tasks, volumes
 from scheduler.requests.projects import ShowUsage

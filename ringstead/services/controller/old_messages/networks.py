@@ -6,7 +6,7 @@ from ringstead.services.controller.old_messages.reading import Message, Reader, 
 from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.networks.ports import NewNic
-from scheduler.records.networks import Direction, Protection
+from scheduler.records.network.networks import Direction, Protection
 from scheduler.requests import networks, routers, security_groups
 
 

@@ -30,7 +30,7 @@ from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody, read_all
 from scheduler.managed_databases.guest_protocol import EXPORTS_PATH, REPOSITORY_PATH
 from scheduler.managed_databases.repositories import bucket_of
-from scheduler.records.databases import RepositoryDescription
+from scheduler.records.applications.databases import RepositoryDescription
 
 DESCRIPTION: Final = b"description.json"
 ARRIVED: Final = "arrived/"

@@ -42,7 +42,7 @@ from ringstead.services.controller.repositories.description import (
 )
 from ringstead.services.controller.repositories.moments import MOMENT
 from scheduler.managed_databases.repositories import bucket_of
-from scheduler.records.databases import RepositoryDescription
+from scheduler.records.applications.databases import RepositoryDescription
 from storage_node.timestamp import microseconds
 
 EXTRA_DAYS: Final = 2

@@ -51,7 +51,7 @@ from ringstead.services.controller.repositories.moments import Moments, StillSea
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases.guest_protocol import EXPORTS_PATH, PACKED_PIECE_BYTES_MAX, REPOSITORY_PATH
 from scheduler.managed_databases.repositories import AccessKey, CheckLease, bucket_of
-from scheduler.records.databases import RepositoryRecord
+from scheduler.records.applications.databases import RepositoryRecord
 from scheduler.requests.buckets import DeleteBucket, PutBucket
 
 GRACE_S: Final = 3600.0

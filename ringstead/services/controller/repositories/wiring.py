@@ -12,7 +12,7 @@ from proxy.store.model import StoreError
 from ringstead.services.controller.buckets.service import StoreBuckets
 from scheduler.errors import SchedulerError
 from scheduler.records import store
-from scheduler.records.databases import RepositoryRecord
+from scheduler.records.applications.databases import RepositoryRecord
 from scheduler.tasks.tools import Tools
 
 if TYPE_CHECKING:

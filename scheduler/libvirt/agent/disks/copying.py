@@ -25,8 +25,7 @@ from typing import BinaryIO, Final
 
 import trio
 
-from ring.messages import short
-from scheduler.disk_ids import cache_disk_id, cached_image
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import NextSr, Progress, Refused, TryAgain, WrongState
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.disks.volumes import make_filled, serve_disk
@@ -40,6 +39,7 @@ from scheduler.libvirt.calls.copies import DescribeOriginal, LayerFile, OpenOrig
 from scheduler.libvirt.calls.takeover import DiscardLeftover
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import PIECE_BYTES, Agent
+from scheduler.records.disk_ids import cache_disk_id, cached_image
 
 
 @dataclass(frozen=True)

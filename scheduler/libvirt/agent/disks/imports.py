@@ -25,7 +25,6 @@ from typing import Final
 
 import trio
 
-from scheduler.disk_ids import is_companion
 from scheduler.drivers.hypervisor import Refused, TryAgain, WrongState
 from scheduler.drivers.imports import ImportState
 from scheduler.drivers.nbd import ALLOCATION, READS_AS_ZEROS, NbdClient
@@ -40,6 +39,7 @@ from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.calls.imports import Arrived, ImportDisks, PauseImport
 from scheduler.libvirt.model import Disk, Vm
 from scheduler.libvirt.wire import PIECE_BYTES, first_error
+from scheduler.records.disk_ids import is_companion
 from scheduler.server_import import worker
 from scheduler.server_import.machine import TPM_STATE, UEFI_VARIABLES
 

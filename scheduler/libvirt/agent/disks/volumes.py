@@ -13,7 +13,6 @@ from typing import Final
 
 import trio
 
-from scheduler.disk_ids import cache_disk_id, cached_image
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Progress, Refused, TryAgain, WrongState
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.libvirt.agent.access import require_group, shared_group
@@ -33,6 +32,7 @@ from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, OpenDi
 from scheduler.libvirt.calls.ring import UNLISTED
 from scheduler.libvirt.model import Disk, local_sr
 from scheduler.libvirt.wire import Agent, relay
+from scheduler.records.disk_ids import cache_disk_id, cached_image
 
 UNDO_S_MAX: Final = 60.0
 PROBE_S: Final = 15

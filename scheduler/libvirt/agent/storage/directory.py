@@ -26,7 +26,6 @@ from xml.etree.ElementTree import Element, SubElement
 
 import trio
 
-from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError, NextSr, Progress, Refused, SrFacts, TryAgain
 from scheduler.libvirt.agent.files import Unreadable, sync
 from scheduler.libvirt.agent.storage import bitmaps, live, pulls, qemu
@@ -38,6 +37,7 @@ from scheduler.libvirt.agent.storage.links import links
 from scheduler.libvirt.agent.storage.tracking import Tracking, Unread
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, SrReport
+from scheduler.records.disk_ids import cached_image
 
 T = TypeVar("T")
 

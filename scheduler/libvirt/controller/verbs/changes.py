@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from scheduler.disk_ids import Companion
 from scheduler.drivers.hypervisor import DiskSpec, Hardware, NextHost, Progress, Refused
 from scheduler.libvirt.calls.servers import (
     Attach,
@@ -19,6 +18,7 @@ from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.verbs.hardware import HardwareChanges, require_fit
 from scheduler.libvirt.controller.verbs.volumes import Volumes
 from scheduler.libvirt.model import Disk
+from scheduler.records.disk_ids import Companion
 
 
 class Changes:

@@ -18,7 +18,7 @@ from scheduler.libvirt.controller.verbs.servers import RELEASE_S
 from scheduler.libvirt.indexes import updated
 from scheduler.libvirt.model import guest_device
 from scheduler.libvirt.view import Placed, View
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 
 NO_VLANS: Final = "libvirt hosts make a VLAN only for a network; `ringstead network create --vlan` makes one"
 NO_FILTER: Final = (

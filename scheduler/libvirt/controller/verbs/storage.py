@@ -10,8 +10,7 @@ from typing import Final
 import structlog
 import trio
 
-from ring.messages import short
-from scheduler.disk_ids import cached_image
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, Unreachable, WrongState
 from scheduler.drivers.storage import DriveChange, DriveProgress, StorageChange, StorageOutcome, StorageSpec
 from scheduler.errors import RequestError
@@ -23,6 +22,7 @@ from scheduler.libvirt.controller.ring_stores import named_stores
 from scheduler.libvirt.definitions import Definition, in_use, lacking
 from scheduler.libvirt.view import View
 from scheduler.libvirt.wire import first_error
+from scheduler.records.disk_ids import cached_image
 
 SPREAD_EVERY_S: Final = 1.0
 MOVING: Final = "they are moving away, and `ringstead volume ring show` says how far they are"

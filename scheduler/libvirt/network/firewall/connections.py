@@ -17,7 +17,7 @@ from functools import cache, partial
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from ring.messages import short
+from ringstead_common.messages import short
 from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.network_plan import Port
 from scheduler.libvirt.calls.networks import Connection

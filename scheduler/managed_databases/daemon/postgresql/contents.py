@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable
 from threading import Lock
 from typing import Any, Final
 
+from scheduler.answers.database_contents import DatabaseUser, LogicalDatabase
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.machine import Machine, replace_file
 from scheduler.managed_databases.daemon.postgresql import sharing
@@ -29,7 +30,6 @@ from scheduler.managed_databases.guest_protocol import (
     ListUsers,
     SetRoot,
 )
-from scheduler.requests.answers.database_contents import DatabaseUser, LogicalDatabase
 
 ROOT: Final = "root"
 """A second name of the superuser, which Trove's clients use."""

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Set
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from scheduler.answers.buckets import BucketDetails
 from scheduler.errors import ErrorKind
-from scheduler.requests.answers.buckets import BucketDetails
 from scheduler.requests.buckets import CheckBucket, DeleteBucket, PutBucket, ShowBucket
 from scheduler.stacks.hot.schema import BadProperty, Values, first_unknown
 from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step

@@ -8,7 +8,7 @@ from collections.abc import Callable, Set
 from functools import partial
 from typing import Any, Final
 
-from scheduler.requests.answers.buckets import BucketDetails
+from scheduler.answers.buckets import BucketDetails
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.types.buckets.base import BucketType
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote, urlsplit
 
-from scheduler.requests.answers.buckets import BucketDetails
+from scheduler.answers.buckets import BucketDetails
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.types.buckets.base import BucketType
 

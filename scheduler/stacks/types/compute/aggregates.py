@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Set
 from typing import Final
 
+from scheduler.answers.hosts import AggregateDetails
 from scheduler.lifecycle.servers.labels import Labels
-from scheduler.requests.answers.hosts import AggregateDetails
 from scheduler.requests.hosts import CreateAggregate, DeleteAggregate, ListAggregates, SetAggregate
 from scheduler.stacks.hot.schema import Property, Values
 from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step

@@ -6,10 +6,10 @@ from collections.abc import Set
 from functools import partial
 from typing import Any, Final
 
-from scheduler.durations import parse_duration_s, parse_time_of_day_s
+from ringstead_common.durations import parse_duration_s, parse_time_of_day_s
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.schedules import KEEP_MAX, ScheduleSettings, check_schedule
-from scheduler.records.backups import ScheduleRecord
+from scheduler.records.volume.backups import ScheduleRecord
 from scheduler.requests.backups import CreateSchedule, DeleteSchedule, ListSchedules, SetSchedule
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Outcome, Resource, ResourceType, Step

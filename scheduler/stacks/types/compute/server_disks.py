@@ -18,10 +18,9 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.replication import RING_SR
 from scheduler.drivers.traits import Traits
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer, is_root_device
-from scheduler.public_names import zone_label
 from scheduler.records.types import ServerState, VolumeRecord
-from scheduler.references import IdInUse
 from scheduler.requests.hosts import ListZones
 from scheduler.requests.servers import CreateServer, DeleteServer, SwitchServer
 from scheduler.requests.volumes import DeleteVolume, MoveVolume, ShowVolume
@@ -30,6 +29,7 @@ from scheduler.stacks.resource_type import Cloud, Resource, ResourceFailed, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, entries, known, run
 from scheduler.stacks.types.lookups import ask_patiently, finish, or_none, resolve
+from scheduler.transactions.references import IdInUse
 
 OLDER, NEWER = "block_device_mapping", "block_device_mapping_v2"
 _SOURCES: Final = ("volume_id", "snapshot_id", "image")

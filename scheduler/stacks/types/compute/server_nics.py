@@ -20,12 +20,12 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from typing import Final
 
+from scheduler.answers.networks import PortDetails
 from scheduler.lifecycle.servers.server_networks import usual_networks
 from scheduler.networks.ports import DEFAULT_GROUP, NICS_MAX, NewNic
 from scheduler.networks.trial.drafts import Draft, LinkDraft, PortDraft
 from scheduler.networks.trial.present import PLANNED
-from scheduler.records.networks import Protection
-from scheduler.requests.answers.networks import PortDetails
+from scheduler.records.network.networks import Protection
 from scheduler.requests.networks import AddCard, ListNetworks, RemoveCard
 from scheduler.requests.ports import DeletePort, ListPorts
 from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp

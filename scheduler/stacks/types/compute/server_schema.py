@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from scheduler.public_names import zone_label
+from scheduler.answers.networks import PortDetails
+from scheduler.answers.neutron import network_view, subnet_view
+from scheduler.answers.servers import ServerDetails
+from scheduler.formats.public_names import zone_label
 from scheduler.records.types import ServerState
-from scheduler.requests.answers.networks import PortDetails
-from scheduler.requests.answers.neutron import network_view, subnet_view
-from scheduler.requests.answers.servers import ServerDetails
 from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.schema import Property, Values
 from scheduler.stacks.resource_type import Cloud, Resource

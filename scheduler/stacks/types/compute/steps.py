@@ -10,13 +10,13 @@ import json
 from contextlib import suppress
 from typing import Any, Final
 
+from scheduler.answers.servers import ServerDetails
+from scheduler.answers.storage import VolumeDetails
 from scheduler.errors import ErrorKind, RequestError, ServiceError
+from scheduler.formats.public_names import DEFAULT_TYPE
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.lifecycle.servers.needs import Need
-from scheduler.public_names import DEFAULT_TYPE
-from scheduler.records.backups import BackupState
-from scheduler.requests.answers.servers import ServerDetails
-from scheduler.requests.answers.storage import VolumeDetails
+from scheduler.records.volume.backups import BackupState
 from scheduler.requests.backups import CreateBackup, ShowBackup
 from scheduler.requests.base import Request
 from scheduler.requests.servers import CheckNeed, ShowServer

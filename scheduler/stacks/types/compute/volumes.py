@@ -13,14 +13,14 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
+from scheduler.answers.storage import VolumeDetails
 from scheduler.errors import ErrorKind, ServiceError
+from scheduler.formats.public_names import DEFAULT_TYPE, zone_label
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.lifecycle.volumes.volume_operations import Notes
-from scheduler.public_names import DEFAULT_TYPE, zone_label
 from scheduler.records.types import VolumeRecord, VolumeState
-from scheduler.requests.answers.storage import VolumeDetails
 from scheduler.requests.backups import ShowVolumeBackup
 from scheduler.requests.volumes import CreateVolume, DeleteVolume, ExtendVolume, MoveVolume, SetVolume, ShowVolume
 from scheduler.stacks.hot.schema import BadProperty, Property, Values

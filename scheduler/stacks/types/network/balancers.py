@@ -10,6 +10,8 @@ from collections.abc import Callable, Sequence, Set
 from dataclasses import replace
 from typing import Any, Final, get_args
 
+from scheduler.answers import octavia
+from scheduler.answers.networks import BalancerDetails
 from scheduler.drivers import network_plan
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks.addresses import parse_cidr
@@ -19,15 +21,13 @@ from scheduler.networks.balancers.status import Provisioning
 from scheduler.networks.operations.balancer_parts import with_settings
 from scheduler.networks.ports import WantedAddress
 from scheduler.networks.trial.drafts import Draft
-from scheduler.records.balancers import (
+from scheduler.records.network.balancers import (
     BalancerRecord,
     ListenerRecord,
     MemberPoolRecord,
     Part,
 )
 from scheduler.requests import balancers as requests
-from scheduler.requests.answers import octavia
-from scheduler.requests.answers.networks import BalancerDetails
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, ResourceFailed, Step
 from scheduler.stacks.types.lookups import differences, find, ignoring, or_none

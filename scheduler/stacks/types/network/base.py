@@ -16,9 +16,9 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from scheduler.answers.networks import NetworkOffer
 from scheduler.errors import ErrorKind, SchedulerError
 from scheduler.networks.operations.notes import Notes, check_tags, check_text
-from scheduler.requests.answers.networks import NetworkOffer
 from scheduler.requests.base import Request
 from scheduler.requests.networks import ShowNetworkOffer
 from scheduler.stacks.hot.schema import BadProperty, Property, Unknown, Values, first_unknown

@@ -6,11 +6,11 @@ from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from scheduler.answers.neutron import floating_ip_view
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.operations.errors import NoRouter
 from scheduler.networks.trial.drafts import Draft, LinkDraft
 from scheduler.requests import routers as requests
-from scheduler.requests.answers.neutron import floating_ip_view
 from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step

@@ -11,18 +11,18 @@ from typing import Final
 
 import trio
 
+from scheduler.answers import octavia
 from scheduler.drivers import network_plan
 from scheduler.errors import ErrorKind
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.balancers import wanted
 from scheduler.networks.operations.balancer_parts import with_settings
-from scheduler.records.balancers import (
+from scheduler.records.network.balancers import (
     MemberPoolRecord,
     MemberRecord,
     MonitorRecord,
 )
 from scheduler.requests import balancers as requests
-from scheduler.requests.answers import octavia
 from scheduler.stacks.hot.schema import Property, Values
 from scheduler.stacks.resource_type import Outcome, Preview, Resource, Step
 from scheduler.stacks.types.lookups import differences, ignoring

@@ -5,18 +5,18 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from scheduler.networks.operations import subnets
-from scheduler.networks.operations.subnets import NewNetwork
-from scheduler.records.networks import NetworkRecord, Protection
-from scheduler.requests import networks as requests
-from scheduler.requests.answers.networks import NetworkOffer
-from scheduler.requests.answers.neutron import (
+from scheduler.answers.networks import NetworkOffer
+from scheduler.answers.neutron import (
     EXTERNAL,
     PHYSICAL,
     SEGMENT,
     TYPE,
     network_view,
 )
+from scheduler.networks.operations import subnets
+from scheduler.networks.operations.subnets import NewNetwork
+from scheduler.records.network.networks import NetworkRecord, Protection
+from scheduler.requests import networks as requests
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Preview, Resource, ResourceFailed, Step
 from scheduler.stacks.types.lookups import finish, or_none, resolve, shown_name

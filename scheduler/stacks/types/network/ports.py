@@ -11,6 +11,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 from typing import Final
 
+from scheduler.answers.neutron import INTERFACE, has_addresses, network_view, port_view, subnet_view
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.networks import xcp_limits
 from scheduler.networks.addresses import host_address, mac_of_port, parse_address, parse_mac
@@ -20,8 +21,7 @@ from scheduler.networks.operations.errors import NoRouter
 from scheduler.networks.operations.port_security import WantedPair
 from scheduler.networks.ports import ADDRESSES_MAX, NewNic, WantedAddress
 from scheduler.networks.trial.drafts import Draft, PortDraft
-from scheduler.records.networks import PortRecord, Protection
-from scheduler.requests.answers.neutron import INTERFACE, has_addresses, network_view, port_view, subnet_view
+from scheduler.records.network.networks import PortRecord, Protection
 from scheduler.requests.networks import AddCard, ListNetworks, ListSubnets, RemoveCard
 from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePort
 from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp

@@ -10,12 +10,12 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from scheduler.answers.networks import Gateway
+from scheduler.answers.neutron import router_view
 from scheduler.errors import ErrorKind
 from scheduler.networks.operations.host_routers import parse_routes
 from scheduler.networks.trial.drafts import Draft, InterfaceDraft, PortDraft
 from scheduler.requests import routers as requests
-from scheduler.requests.answers.networks import Gateway
-from scheduler.requests.answers.neutron import router_view
 from scheduler.requests.networks import ListSubnets
 from scheduler.requests.ports import ListPorts
 from scheduler.stacks.hot.schema import BadProperty, Property, Values

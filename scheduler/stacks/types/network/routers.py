@@ -6,12 +6,12 @@ from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from scheduler.answers.networks import Gateway, RouterDetails
+from scheduler.answers.neutron import GATEWAY, has_gateway, router_view
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.networks.trial.drafts import Draft, PortDraft
 from scheduler.networks.trial.present import PLANNED
 from scheduler.requests import routers as requests
-from scheduler.requests.answers.networks import Gateway, RouterDetails
-from scheduler.requests.answers.neutron import GATEWAY, has_gateway, router_view
 from scheduler.requests.servers import CheckNeed
 from scheduler.requests.tasks import ListTasks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values

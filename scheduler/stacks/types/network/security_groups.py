@@ -14,6 +14,8 @@ from collections.abc import Hashable
 from dataclasses import replace
 from typing import Any, Final
 
+from scheduler.answers.networks import SecurityGroupDetails
+from scheduler.answers.neutron import group_view, rule_view
 from scheduler.drivers.network_plan import ANY
 from scheduler.errors import RequestError
 from scheduler.networks.flows import check_enforceable
@@ -21,10 +23,8 @@ from scheduler.networks.operations.notes import check_text
 from scheduler.networks.operations.security_groups import RULES_MAX
 from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.networks.rules import NewRule, default_rules, is_icmp, meaning, new_rule, traffic_text
-from scheduler.records.networks import Direction, RuleRecord
+from scheduler.records.network.networks import Direction, RuleRecord
 from scheduler.requests import security_groups as requests
-from scheduler.requests.answers.networks import SecurityGroupDetails
-from scheduler.requests.answers.neutron import group_view, rule_view
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, Step
 from scheduler.stacks.types.lookups import or_none

@@ -8,16 +8,16 @@ from dataclasses import replace
 from ipaddress import ip_network
 from typing import Any, Final
 
+from scheduler.answers.neutron import (
+    allocation_pools,
+    subnet_view,
+)
 from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.operations import dhcp, subnets
 from scheduler.networks.operations.subnets import NewSubnet, SubnetChange, with_ranges
 from scheduler.networks.trial.drafts import Draft, SubnetDraft
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.requests import networks as requests
-from scheduler.requests.answers.neutron import (
-    allocation_pools,
-    subnet_view,
-)
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Preview, Resource, Step
 from scheduler.stacks.types.lookups import differences, or_none

@@ -3,10 +3,10 @@
 import re
 
 from ringstead.api.baremetal.api import API
-from scheduler.installer_protocol import Disk, Inventory, Nic
+from scheduler.formats.installer_protocol import Disk, Inventory, Nic
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.machines import Hardware, MachineRecord
+from scheduler.records.infrastructure.machines import Hardware, MachineRecord
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.ports import CreatePort
 from tests.ringstead.api.answers.shapes import URL, UUID, optional, since

@@ -8,7 +8,7 @@ from ringstead.api.compute.api import API
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.records.types import TaskRecord
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.networks import CreateNetwork

@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.requests.networks import CreateNetwork
 from tests.ringstead.api.support import PASSWORD, ServedApi, served_api
 

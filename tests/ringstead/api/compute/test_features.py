@@ -20,7 +20,7 @@ from scheduler.first_boot.keys import generate
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.compute.first_boot import FirstBootRecord
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.projects import ClearProject
 from tests.ringstead.api.compute.conftest import SERVERS, VOLUMES, Demo, new_server

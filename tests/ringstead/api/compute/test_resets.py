@@ -7,8 +7,8 @@ import pytest
 from scheduler.lifecycle.observed.reconcile import LOST, differences
 from scheduler.lifecycle.observed.repair import read_state
 from scheduler.records import store
-from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
+from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.compute.conftest import VOLUMES, Demo
 

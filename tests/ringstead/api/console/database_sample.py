@@ -9,12 +9,12 @@ from pathlib import Path
 
 import trio
 
+from scheduler.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
 from scheduler.managed_databases.engine.worker import RECORD_S
 from scheduler.managed_databases.guest_protocol import Backup
 from scheduler.records import store
-from scheduler.records.databases import DatabaseBackupState, DatabaseRecord, RepositoryRecord
+from scheduler.records.applications.databases import DatabaseBackupState, DatabaseRecord, RepositoryRecord
 from scheduler.requests import databases
-from scheduler.requests.answers.databases import DatabaseDetails, LogicalDatabase, NewUser
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.support.databases import DatabaseCloud, database_cloud
 from tests.support.waiting import TIMEOUT_S

@@ -11,9 +11,9 @@ from unittest.mock import patch
 
 import trio
 
-from scheduler import installer_protocol as protocol
 from scheduler.bmc import power
 from scheduler.errors import ServiceError
+from scheduler.formats import installer_protocol as protocol
 from scheduler.requests import machines
 from tests.ringstead.api.console.browser import ODD_NAME
 from tests.ringstead.api.support import ServedApi, served_api

@@ -20,7 +20,7 @@ from scheduler.networks.balancers.wanted import MonitorSettings, NewListener, Ne
 from scheduler.networks.operations import keeper
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.networks import PortRecord
+from scheduler.records.network.networks import PortRecord
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.requests import balancers, networks, ports, routers
 from tests.ringstead.api.support import PASSWORD, ServedApi, served_api

@@ -18,7 +18,7 @@ from ringstead.api.console.frame.inputs import Inputs
 from scheduler.managed_databases.guest_protocol import Backup
 from scheduler.managed_databases.repositories import bucket_of
 from scheduler.records import store
-from scheduler.records.databases import BaseBackup, RepositoryDescription, RepositoryRecord
+from scheduler.records.applications.databases import BaseBackup, RepositoryDescription, RepositoryRecord
 from scheduler.records.types import ImageRecord, VolumeRecord, VolumeState
 from scheduler.requests import databases
 from scheduler.service.request_limits import ITEMS_MAX

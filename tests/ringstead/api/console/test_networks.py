@@ -13,7 +13,7 @@ from ringstead.api.console.cloud import pages
 from scheduler.drivers.network_plan import Route
 from scheduler.networks.balancers import wanted
 from scheduler.networks.operations.port_security import WantedPair
-from scheduler.records.networks import Direction
+from scheduler.records.network.networks import Direction
 from scheduler.requests import balancers, certificates, networks, ports, qos_policies, routers, security_groups
 from tests.ringstead.api.console.browser import ODD_NAME
 from tests.ringstead.api.console.network_sample import served_sample

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from ringstead.api.console.stacks.layout import LAYERS_MAX, ROW_BOXES_MAX, lay_out
-from scheduler.requests.answers.stacks import StackResource
+from scheduler.answers.stacks import StackResource
 
 
 def resource(name: object, *requires: object, kind: str = "OS::Nova::Server") -> StackResource:

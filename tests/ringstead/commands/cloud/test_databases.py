@@ -34,8 +34,8 @@ from ringstead.settings.figures import parse_moment
 from scheduler.managed_databases import postgresql
 from scheduler.managed_databases.guest_protocol import Hole
 from scheduler.records import store
-from scheduler.records.databases import DatabaseRecord
-from scheduler.records.pool_notes import write_note
+from scheduler.records.applications.databases import DatabaseRecord
+from scheduler.records.infrastructure.pool_notes import write_note
 from scheduler.requests import databases
 from tests.support.command_line import call, every_command
 from tests.support.database_models import ModelGuest

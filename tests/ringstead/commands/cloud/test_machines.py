@@ -21,9 +21,9 @@ from ringstead.commands.cloud.machine.group import machine
 from ringstead.errors import ClusterDown
 from ringstead.health.findings import of_concern
 from ringstead.services.controller.control_api import control_operations
+from scheduler.answers.machines import MachineWork
 from scheduler.bmc.login import BmcError
 from scheduler.first_boot.keys import generate
-from scheduler.requests.answers.machines import MachineWork
 from scheduler.requests.guests import CreateKeyPair
 from scheduler.requests.stats import ShowCloudHealth
 from tests.scheduler.metal.rig import Rig, open_rig

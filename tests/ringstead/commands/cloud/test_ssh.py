@@ -6,9 +6,9 @@ from pathlib import Path
 
 from ringstead.commands.cloud.compute.ssh import Way, options_of_up, ways_to
 from ringstead.one_machine.hosts.folder import HostsFolder
+from scheduler.answers.servers import ServerDetails
 from scheduler.networks.operations.status import NicStatus, ServerStatus
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.requests.answers.servers import ServerDetails
 
 NIC = NicStatus("02:00:00:00:00:01", "br0", plugged=True, reported=())
 

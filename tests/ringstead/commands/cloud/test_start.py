@@ -96,7 +96,7 @@ for line in sys.argv[1:]:
     print(f"loaded by {line}:", *sys.modules)
 """
 HEAVY = {"cattrs", "cryptography", "numpy", "rich", "sqlalchemy", "structlog", "trio"}
-HEAVY |= {"ringstead.settings.config", "scheduler.records.types", "scheduler.requests.answers", "scheduler.service"}
+HEAVY |= {"ringstead.settings.config", "scheduler.records.types", "scheduler.answers", "scheduler.service"}
 
 
 def test_no_list_of_the_controller_loads_a_heavy_module(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,8 +11,8 @@ from ringstead.services.controller.backup_store import CONTAINER, StoreBackups
 from scheduler.backups.repository import Repository
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks
 from scheduler.drivers.hypervisor import TryAgain
+from scheduler.formats.zstd import zstd
 from scheduler.tasks.tools import LostLease
-from scheduler.zstd import zstd
 from tests.proxy.store.records.site import C, site_of
 from tests.support.bodies import CODED, layouts_of, some_bytes
 from tests.support.small_cluster import small_cluster

@@ -27,7 +27,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from bench.exports import Content, vma
-from scheduler.disk_ids import cached_image
 from scheduler.drivers.imports import ImportState
 from scheduler.libvirt.agent.channel import answer
 from scheduler.libvirt.agent.disks import copying, imports, merging, volumes
@@ -42,6 +41,7 @@ from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, Snapsh
 from scheduler.libvirt.calls.imports import ImportDisks
 from scheduler.libvirt.model import Disk, Slot, Vm
 from scheduler.libvirt.wire import Access, Agent
+from scheduler.records.disk_ids import cached_image
 from scheduler.server_import.reading import fingerprint
 from tests.scheduler.xen.simulated import Image
 from tests.support.file_crashes import Crash, crashing

@@ -9,7 +9,6 @@ from xml.etree.ElementTree import fromstring
 
 import pytest
 
-from scheduler.disk_ids import Companion, data_disk_id
 from scheduler.drivers.traits import NO_LIMITS
 from scheduler.libvirt import machine_types
 from scheduler.libvirt.agent import buses
@@ -18,6 +17,7 @@ from scheduler.libvirt.agent.domain_xml import Medium, Platform, domain_xml, rel
 from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.model import SLOTS_MAX, USER_NETWORK, Nic, Slot, Vm
+from scheduler.records.disk_ids import Companion, data_disk_id
 from scheduler.records.hardware import CHIPSETS, CHOICES, VirtualHardware
 from scheduler.records.types import Firmware
 

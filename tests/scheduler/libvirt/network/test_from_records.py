@@ -11,7 +11,7 @@ from scheduler.networks.operations import keeper
 from scheduler.networks.operations.security_groups import NewRule
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.networks import PortRecord, Protection
+from scheduler.records.network.networks import PortRecord, Protection
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.ports import CreatePort
 from scheduler.requests.routers import CreateFloatingIp, CreateRouter, DetachFloatingIp, ShowRouter

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler import installer_protocol as protocol
-from scheduler.installer_protocol import Approval, Caller, InstallNode, Join, Leave, Order
+from scheduler.formats import installer_protocol as protocol
+from scheduler.formats.installer_protocol import Approval, Caller, InstallNode, Join, Leave, Order
 from tests.support.installer import BUILD, patched_iso, qemu, stand_in, virtio_disk
 from tests.support.sizes import full_size_only
 

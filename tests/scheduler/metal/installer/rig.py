@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from scheduler.installer_protocol import Disk
+from scheduler.formats.installer_protocol import Disk
 from scheduler.metal.installer.orders import Machine
 
 MIB = 1 << 20

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from scheduler.installer_protocol import Approval, Call, Caller, Erase, Inventory, Leave, Order, Report
+from scheduler.formats.installer_protocol import Approval, Call, Caller, Erase, Inventory, Leave, Order, Report
 from scheduler.metal.installer import hardware
 from scheduler.metal.installer.calling import TOO_OLD, Session
 from scheduler.metal.installer.cluster import Cluster

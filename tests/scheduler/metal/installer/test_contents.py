@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from scheduler.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Disk
+from scheduler.formats.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Disk
 from scheduler.metal.installer.contents import MEDIUM_LABEL
 from tests.scheduler.metal.installer.rig import (
     DEVICE,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from scheduler.installer_protocol import Caller, Join, Order
+from scheduler.formats.installer_protocol import Caller, Join, Order
 from scheduler.metal.installer.first_boot import NODE_FILE, TRY_NEXT, Joiner
 from scheduler.metal.installer.node_files import FIRST_BOOT_FILE, FirstBoot
 

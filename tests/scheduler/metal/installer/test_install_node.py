@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.installer_protocol import Approval, InstallNode
+from scheduler.formats.installer_protocol import Approval, InstallNode
 from scheduler.metal.installer import contents, orders
 from scheduler.metal.installer.node_files import FIRST_BOOT_FILE
 from scheduler.metal.installer.work import InstallError, Progress

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.installer_protocol import UNKNOWN_DEVICE, Approval, Erase, WriteImage
+from scheduler.formats.installer_protocol import UNKNOWN_DEVICE, Approval, Erase, WriteImage
 from scheduler.metal.installer import drive, orders
 from scheduler.metal.installer.work import InstallError, Progress
 from tests.scheduler.metal.installer.rig import (

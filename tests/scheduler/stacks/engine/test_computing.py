@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from scheduler.errors import RequestError
-from scheduler.parser_pool import open_parser_pool
-from scheduler.records.stack_source import StackSource
+from scheduler.parsing.parser_pool import open_parser_pool
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.engine.computing import Computing
 from scheduler.stacks.hot import pacing
 from scheduler.stacks.hot.library import Library

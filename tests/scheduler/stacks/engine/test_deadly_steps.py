@@ -8,7 +8,7 @@ import trio
 from scheduler.leases import handover
 from scheduler.leases.attempts import HOLD_AFTER
 from scheduler.records import store
-from scheduler.records.attempts import AttemptRecord
+from scheduler.records.infrastructure.attempts import AttemptRecord
 from scheduler.requests.stacks import CheckStack, FindStack, ResumeStack, SuspendStack
 from scheduler.requests.stats import ShowCloudHealth
 from scheduler.service.service import Caller

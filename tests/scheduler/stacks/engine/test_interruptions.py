@@ -12,8 +12,8 @@ from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
 from scheduler.errors import ServiceError
 from scheduler.leases.lease import STACK
 from scheduler.records import store
+from scheduler.records.applications.stacks import StackSourceRecord
 from scheduler.records.schema import open_database
-from scheduler.records.stacks import StackSourceRecord
 from scheduler.requests.servers import CreateGroup, ListGroups
 from scheduler.requests.stacks import CancelStack
 from scheduler.service.service import Caller

@@ -8,9 +8,10 @@ import pytest
 import trio
 
 from scheduler.errors import ServiceError
-from scheduler.records import project_bytes, store
-from scheduler.records.networks import NetworkQuotaRecord
-from scheduler.records.stacks import StackResourceRecord
+from scheduler.records import store
+from scheduler.records.applications.stacks import StackResourceRecord
+from scheduler.records.network.networks import NetworkQuotaRecord
+from scheduler.records.quotas import project_bytes
 from scheduler.requests.stacks import MarkStackResource, SignalWithSecret
 from scheduler.service.service import Caller
 from scheduler.stacks.engine import bindings, footprint

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot.errors import TemplateError
 from scheduler.stacks.hot.mistakes import checked

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from ring.messages import short_message
+from ringstead_common.messages import short_message
 from scheduler.stacks.catalog import resource_types
 from scheduler.stacks.hot import advice
 from scheduler.stacks.hot.errors import TemplateError

@@ -7,7 +7,7 @@ import textwrap
 
 import pytest
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 from scheduler.requests import stacks as requests
 from scheduler.requests.stack_plans import PlanStack
 from scheduler.stacks.catalog import resource_types

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
+from scheduler.answers.databases import LogicalDatabase
 from scheduler.errors import ServiceError
-from scheduler.requests.answers.databases import LogicalDatabase
 from scheduler.requests.database_contents import AddLogicalDatabases
 from scheduler.requests.databases import CreateDatabaseBackup, ListDatabases, ResizeDatabase
 from scheduler.requests.stack_plans import PlanStack

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from scheduler.drivers.hypervisor import PowerState
 from scheduler.managed_databases.guest_protocol import Phase
 from scheduler.managed_databases.repositories import bucket_of
-from scheduler.records.databases import DatabaseRecord, DatabaseState
+from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
 from tests.sim.areas.databases.cloud import Cloud
 from tests.sim.world import Violation
 from tests.support.database_models import ModelGuest

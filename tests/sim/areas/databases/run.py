@@ -21,7 +21,7 @@ from scheduler.lifecycle import controller
 from scheduler.managed_databases.engine import worker
 from scheduler.managed_databases.guest_protocol import Phase
 from scheduler.managed_databases.problems import is_held
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
 from scheduler.requests import databases, tasks
 from scheduler.tasks import executor, periodic
 from tests.sim.areas.databases.checks import DAY_S, RETENTION_DAYS, Checks

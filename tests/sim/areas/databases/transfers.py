@@ -10,7 +10,7 @@ import trio
 
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.managed_databases.repositories import bucket_of
-from scheduler.records.databases import DatabaseRecord
+from scheduler.records.applications.databases import DatabaseRecord
 from scheduler.requests import database_transfers as requests
 from scheduler.requests.base import Request
 from scheduler.service.service import Caller

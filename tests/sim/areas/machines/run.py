@@ -20,11 +20,11 @@ from functools import partial
 import trio
 
 from ringstead.control_data import held_tasks
+from scheduler.answers.machines import JoinPlan, MachineDetails
 from scheduler.errors import SchedulerError, ServiceError
 from scheduler.lifecycle import controller
-from scheduler.records.machines import MachineState
+from scheduler.records.infrastructure.machines import MachineState
 from scheduler.requests import machines, tasks
-from scheduler.requests.answers.machines import JoinPlan, MachineDetails
 from scheduler.tasks import executor, periodic
 from tests.scheduler.metal.models import ModelMachine
 from tests.scheduler.metal.rig import Rig, open_rig

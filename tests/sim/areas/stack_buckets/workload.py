@@ -17,7 +17,7 @@ from ringstead.services.controller.buckets.client import Apis
 from ringstead.services.controller.buckets.service import StoreBuckets
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.leases.lease import STACK
-from scheduler.records.stacks import StackRecord
+from scheduler.records.applications.stacks import StackRecord
 from scheduler.requests import stacks
 from scheduler.requests.base import Request
 from tests.sim.areas.stack_buckets.project import ACCOUNT, Name

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from scheduler.records.stacks import StackRecord
-from scheduler.requests.answers.stack_plans import StackPlan
+from scheduler.answers.stack_plans import StackPlan
+from scheduler.records.applications.stacks import StackRecord
 from scheduler.stacks.state import Node, Tree
 from tests.sim.areas.stacks.cloud import SECRETS, Cloud
 from tests.sim.areas.stacks.designs import SCALED_DATA, SCRATCH, SECRET, Design, names_of

@@ -7,7 +7,7 @@ from collections import Counter
 from random import Random
 from typing import Any
 
-from scheduler.records.stack_source import StackSource
+from scheduler.records.applications.stack_source import StackSource
 
 Design = dict[str, Any]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from unittest.mock import AsyncMock, patch
 
-from scheduler.disk_ids import FlavorDisk
 from scheduler.lifecycle.actions import resize, volume_move
 from scheduler.lifecycle.images.saved_images import SavedImage
+from scheduler.records.disk_ids import FlavorDisk
 from tests.sim.area import Canary
 from tests.sim.areas.volumes.run import IMAGE_DELETION
 

@@ -13,11 +13,11 @@ from functools import partial
 import trio
 
 from ringstead.control_data import held_tasks
-from scheduler.disk_ids import FlavorDisk
 from scheduler.drivers.hypervisor import Refused, Unreachable
 from scheduler.lifecycle.backups import planner
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.lifecycle.volumes.volume_operations import register_image
+from scheduler.records.disk_ids import FlavorDisk
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord, TaskState
 from scheduler.requests import images, server_changes, servers, tasks, volumes
 from scheduler.tasks import holds

@@ -16,6 +16,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
+from scheduler.answers.database_contents import LogicalDatabase
 from scheduler.managed_databases.daemon.errors import GuestError, SqlError
 from scheduler.managed_databases.daemon.machine import Machine
 from scheduler.managed_databases.daemon.postgresql import contents, sharing
@@ -31,7 +32,6 @@ from scheduler.managed_databases.daemon.postgresql.loading.database import DATAB
 from scheduler.managed_databases.daemon.postgresql.loading.roles import MARK, Roles, listed
 from scheduler.managed_databases.daemon.postgresql.loading.script import Script, Statement, name_of
 from scheduler.managed_databases.guest_protocol import StartImport
-from scheduler.requests.answers.database_contents import LogicalDatabase
 
 SYSTEM_DATABASES: Final = ("postgres", "template1")
 _LOCALE_OPTIONS: Final = (

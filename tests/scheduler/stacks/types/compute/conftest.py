@@ -10,7 +10,7 @@ import pytest
 
 from ringstead.api.core.rights import may
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
-from scheduler.records.networks import Protection
+from scheduler.records.network.networks import Protection
 from scheduler.requests.images import CreateFlavor
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.ports import ListPorts

@@ -5,8 +5,8 @@ import pytest
 from scheduler.leases import handover
 from scheduler.leases.attempts import ATTEMPTS, HELD, HOLD_AFTER, SUSPECT_AFTER
 from scheduler.records import store
-from scheduler.records.attempts import AttemptRecord
-from scheduler.records.stacks import StackRecord
+from scheduler.records.applications.stacks import StackRecord
+from scheduler.records.infrastructure.attempts import AttemptRecord
 from scheduler.requests.servers import DeleteServer, ListServers
 from scheduler.requests.stack_plans import PlanStack
 from scheduler.requests.volumes import ListVolumes

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 import trio.testing
 
-from scheduler import references
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.servers.labels import Labels
@@ -22,6 +21,7 @@ from scheduler.requests.servers import DeleteServer, ListServers, SetServer
 from scheduler.requests.stacks import ResumeStack, SuspendStack
 from scheduler.requests.tasks import ListTasks
 from scheduler.requests.volumes import CreateVolume, ListVolumes
+from scheduler.transactions import references
 from tests.scheduler.served import ServedCloud
 from tests.scheduler.stacks.types.compute.conftest import delete_all, ref, resource, roll_back, server, template, volume
 from tests.support.sizes import full_size_only

@@ -9,7 +9,7 @@ import yaml
 from scheduler.drivers.fabric import BalancerStatus
 from scheduler.networks.operations.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.stacks import StackResourceRecord
+from scheduler.records.applications.stacks import StackResourceRecord
 from scheduler.requests.alarms import ListAlarms
 from scheduler.requests.networks import CreateNetwork
 from scheduler.requests.stacks import ListStacks, MarkStackResource

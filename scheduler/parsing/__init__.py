@@ -1,0 +1,1 @@
+"""Worker processes that parse untrusted documents, under limits and in fair shares."""

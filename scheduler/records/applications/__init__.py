@@ -1,0 +1,1 @@
+"""The records of stacks, alarms and managed databases."""

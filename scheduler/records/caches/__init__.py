@@ -1,0 +1,1 @@
+"""Records in memory, of which only the changed ones are read again."""

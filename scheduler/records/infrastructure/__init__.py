@@ -1,0 +1,1 @@
+"""The records that describe hosts, pools and physical machines, and the controllers' attempts at work."""

@@ -1,0 +1,1 @@
+"""The records of networks, load balancers and bandwidth limits."""

@@ -1,0 +1,1 @@
+"""The records of backups, volume types and their limits."""
