@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 from bench.bodies import draw_bodies
 from bench.cost import meters
-from bench.cost.meters import CPU, PYTHON_CALLS, SYNCS, SYSTEM_CALLS, WAKE_UPS, Key, Meter, Processes, Work
+from bench.cost.meters import CPU, PYTHON_CALLS, SYNCS, SYSTEM_CALLS, WAKE_UPS, Key, Meter, Operation, Processes
 from bench.cost.passes import send_waves
 from bench.dialects import dialect_of
 from bench.endings import unwind_on_signals
@@ -101,7 +101,7 @@ def figures_of(counts: Counter[Key]) -> Figures:
     return dict(totals)
 
 
-def _timed(meter: Meter, processes: Processes, work: Work) -> tuple[Counter[Key], float]:
+def _timed(meter: Meter, processes: Processes, work: Operation) -> tuple[Counter[Key], float]:
     """A meter's counts, and how long the work took."""
     taken_s = 0.0
 

@@ -39,7 +39,7 @@ import xxhash
 from numpy.typing import NDArray
 
 from ring.durable import FILE_BYTES_MAX, SealError, peek_epoch, replace_file, seal, unseal
-from ring.topology import Device, Kind, TopologyError
+from ring.topology import Device, DeviceKind, TopologyError
 from ring.versions import VERSIONS_MARK, hash_beside
 from ring.walk import WalkOrder
 
@@ -126,7 +126,7 @@ class Ring:
         self.replica_count = len(table) - short_count / self.part_count
         self._shift = 128 - part_power
         self._tuples: list[tuple[Device, ...] | None] = [None] * self.part_count
-        self._orders: dict[Kind, WalkOrder] = {}
+        self._orders: dict[DeviceKind, WalkOrder] = {}
         self._handoffs: dict[int, tuple[Device, ...]] = {}
 
     @classmethod
@@ -191,7 +191,7 @@ class Ring:
         primaries = self.primaries(partition)
         return self.walk(partition, primaries[0].kind if primaries else "disk", primaries)
 
-    def walk(self, number: int, kind: Kind, after: tuple[Device, ...] = ()) -> tuple[Device, ...]:
+    def walk(self, number: int, kind: DeviceKind, after: tuple[Device, ...] = ()) -> tuple[Device, ...]:
         """All devices of a kind, without those of `after`, in an order that `number` (a partition) decides.
 
         Each device comes in a domain that those before it (and `after`) use least: regions first, then zones, then nodes.

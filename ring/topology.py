@@ -22,9 +22,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-Kind: TypeAlias = Literal["disk", "host", "sr"]
+DeviceKind: TypeAlias = Literal["disk", "host", "sr"]
 """`disk` holds replicas of objects, containers and accounts; `host` is a Xen host; `sr` is a storage repository."""
-KINDS: tuple[Kind, ...] = ("disk", "host", "sr")
+KINDS: tuple[DeviceKind, ...] = ("disk", "host", "sr")
 Tier: TypeAlias = tuple[int | str, ...]
 
 REGION_MAX = 65_535
@@ -70,7 +70,7 @@ class Device:
     port: int
     name: str
     weight: float
-    kind: Kind = "disk"
+    kind: DeviceKind = "disk"
     meta: dict[str, str] = field(default_factory=dict, hash=False)
 
     def __post_init__(self) -> None:

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from starlette.datastructures import QueryParams
 
 from proxy.access import bucket_policy, container_acl
-from proxy.access.policy_language import Kind, parse_policy
+from proxy.access.policy_language import PolicyKind, parse_policy
 from proxy.forwarding import TrustedProxies, may_hide_client
 from proxy.http.chunked_coding import ChunkedDecoder
 from proxy.http.conditions import entity_tags
@@ -320,10 +320,10 @@ AT_THE_LIMIT = {
         950,
     ),
     "policy actions": Case(
-        lambda given: parse_policy(given, Kind.IDENTITY), policy('"Resource":"*","Action":[@"*"]', '"a:#",'), 2300
+        lambda given: parse_policy(given, PolicyKind.IDENTITY), policy('"Resource":"*","Action":[@"*"]', '"a:#",'), 2300
     ),
     "policy conditions": Case(
-        lambda given: parse_policy(given, Kind.IDENTITY),
+        lambda given: parse_policy(given, PolicyKind.IDENTITY),
         policy('"Resource":"*","Action":"*","Condition":{"StringEquals":{@"a.b:c":""}}', '"a.b:#":"",'),
         1400,
     ),

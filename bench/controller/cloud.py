@@ -19,7 +19,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from bench.controller import hosts
-from bench.controller.site import HostState, Site
+from bench.controller.site import HostState, SimulatedHosts
 from bench.systems.base import SystemFailed, await_lines, free_port, wait_s
 from bench.systems.ringstead import Ringstead
 from bench.systems.usage import activity_of
@@ -94,7 +94,7 @@ class Cloud(Ringstead):
         self._credentials()
         self.stop()
         issue_all(TlsFiles(self._directory.key_file), "127.0.0.1", (), datetime.now(UTC))
-        Site([HostState(number) for number in range(self.host_count)]).save(self.state_file)
+        SimulatedHosts([HostState(number) for number in range(self.host_count)]).save(self.state_file)
 
     def _write_settings(self) -> None:
         directory = self._directory

@@ -16,7 +16,7 @@ from sqlalchemy import Connection
 
 from bench.controller.cloud import Cloud
 from bench.controller.hosts import GIB
-from bench.controller.site import ZONE_COUNT, HostState, Site
+from bench.controller.site import ZONE_COUNT, HostState, SimulatedHosts
 from bench.measure import say
 from scheduler.claims.sql import SqlClaims
 from scheduler.lifecycle.servers.new_server import BlockDevice, NewServer
@@ -66,7 +66,7 @@ def fill(cloud: Cloud, server_count: int) -> None:
         cloud.send(new_server("server-0"))
     cloud.is_filling = False
     say(f"multiplying it to {server_count:,}")
-    site = Site.load(cloud.state_file)
+    site = SimulatedHosts.load(cloud.state_file)
     engine = open_engine(sqlite_url(cloud.database_file))
     copier = _Copier(site, SqlClaims(engine, time.time))
     for first in range(1, server_count, PROJECT_SIZE):
@@ -83,7 +83,7 @@ def fill(cloud: Cloud, server_count: int) -> None:
 class _Copier:
     """Copies the one server of a site. The copies go round the hosts, beginning after its own."""
 
-    def __init__(self, site: Site, claims: SqlClaims) -> None:
+    def __init__(self, site: SimulatedHosts, claims: SqlClaims) -> None:
         self._site, self.claims = site, claims
         home = next(host for host in site.hosts if host.vms)
         (self._vm,), self._first_host = home.vms.values(), home.number

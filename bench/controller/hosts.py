@@ -23,7 +23,7 @@ from typing import Any, Final
 
 import trio
 
-from bench.controller.site import ZONE_COUNT, HostState, Site
+from bench.controller.site import ZONE_COUNT, HostState, SimulatedHosts
 from ringstead.settings.cluster_key import load_cluster_key
 from ringstead.settings.hosts_file import write_hosts
 from ringstead.settings.wire_tls import client_context, server_context
@@ -87,7 +87,7 @@ def _handles(*kinds: type[Call[Any]]) -> Callable[[Handler], Handler]:
 class Ring:
     """The disks of all hosts."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: SimulatedHosts) -> None:
         self.disks = site.disks
         self.hosts: list[Host] = []
         self.silent_since_s: dict[str, float] = {}
@@ -397,7 +397,7 @@ async def _probe(host: Host, call: takeover.Probe, channel: Channel) -> bool:
 
 async def serve(data: Path, first_port: int) -> None:
     """Serve until SIGTERM. With port 0 the kernel chooses each one."""
-    site, key_file = Site.load(data / STATE_FILE), data / "cluster.key"
+    site, key_file = SimulatedHosts.load(data / STATE_FILE), data / "cluster.key"
     access, tls = Access(load_cluster_key(key_file), client_context(key_file)), server_context(key_file)
     assert tls is not None
     ring_, addresses = Ring(site), {}

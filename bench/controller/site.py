@@ -51,16 +51,16 @@ class HostState:
 
 
 @dataclass
-class Site:
+class SimulatedHosts:
     """All hosts, and the records of the ring's disks by id."""
 
     hosts: list[HostState]
     disks: dict[str, Disk] = field(default_factory=dict)
 
     @staticmethod
-    def load(path: Path) -> Site:
+    def load(path: Path) -> SimulatedHosts:
         """Read what `save` has written."""
-        site: Site = pickle.loads(path.read_bytes())
+        site: SimulatedHosts = pickle.loads(path.read_bytes())
         return site
 
     def save(self, path: Path) -> None:

@@ -48,8 +48,8 @@ class Key(NamedTuple):
 
 
 Processes = Mapping[int, str]
-Work = Callable[[], None]
-Meter = Callable[[Processes, Work], Counter[Key]]
+Operation = Callable[[], None]
+Meter = Callable[[Processes, Operation], Counter[Key]]
 
 
 class ProfiledRingstead(Ringstead):
@@ -61,7 +61,7 @@ class ProfiledRingstead(Ringstead):
         path = f"{Path(__file__).resolve().with_name('hook')}{os.pathsep}{self.checkout}"
         return {**super().environment, "PYTHONPATH": path, "BENCH_CALLS": str(self.folder)}
 
-    def calls(self, processes: Processes, work: Work) -> Counter[Key]:
+    def calls(self, processes: Processes, work: Operation) -> Counter[Key]:
         """Calls of Python functions, and calls of C functions from Python. Resuming a coroutine is a call."""
         self._signal(processes, signal.SIGUSR1)
         work()
@@ -85,7 +85,7 @@ class ProfiledRingstead(Ringstead):
         return totals
 
 
-def scheduling(processes: Processes, work: Work) -> Counter[Key]:
+def scheduling(processes: Processes, work: Operation) -> Counter[Key]:
     """CPU time and wake-ups (voluntary context switches). The wake-ups of a thread that ends meanwhile are lost."""
     before = _scheduling_totals(processes)
     work()
@@ -104,7 +104,7 @@ def _scheduling_totals(processes: Processes) -> Counter[Key]:
     return totals
 
 
-def system_calls(processes: Processes, work: Work) -> Counter[Key]:
+def system_calls(processes: Processes, work: Operation) -> Counter[Key]:
     """System calls by name, and the syncs among them. Needs `perf_counts(SYSTEM_CALL_EVENT)`."""
     with tempfile.TemporaryDirectory(prefix="ringstead-perf-") as folder:
         quick = ("--no-buildid", "--no-buildid-cache", "--no-bpf-event", "--synth=no")
@@ -135,7 +135,7 @@ def system_call_names() -> dict[str, str]:
     return {number: name for name, number in re.findall(r"#define __NR(?:3264)?_(\w+) (\d+)", macros)}
 
 
-def instructions(processes: Processes, work: Work, event: str = INSTRUCTIONS) -> Counter[Key]:
+def instructions(processes: Processes, work: Operation, event: str = INSTRUCTIONS) -> Counter[Key]:
     """Machine instructions. Needs `perf_counts(event)`; most virtual machines have no such counter."""
     owners = {thread: process for pid, process in processes.items() for thread in os.listdir(f"/proc/{pid}/task")}
     counts: Counter[Key] = Counter()

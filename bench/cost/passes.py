@@ -14,7 +14,7 @@ from itertools import count
 from typing import Final
 
 from bench.bodies import draw_bodies
-from bench.cost.meters import Key, Meter, Work
+from bench.cost.meters import Key, Meter, Operation
 from bench.dialects import dialect_of
 from bench.load import TIMEOUT_S, WrongAnswerError, send_each
 from bench.plan import object_name
@@ -51,7 +51,7 @@ class Client:
         return {key: total / (wave_count * workload.connections) for key, total in counts.items()}
 
     @contextmanager
-    def _prepared(self, workload: Workload, wave_count: int) -> Iterator[Work]:
+    def _prepared(self, workload: Workload, wave_count: int) -> Iterator[Operation]:
         """The work of one pass. Its requests are signed, and its connections have been used."""
         with ExitStack() as stack:
             address = ("127.0.0.1", self.system.port)

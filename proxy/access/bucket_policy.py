@@ -15,7 +15,7 @@ from typing import Final
 from proxy.access.actions import ON_OBJECTS, Action
 from proxy.access.conditions import MalformedPolicy, Patterns
 from proxy.access.policy import BUCKET_ARN, UNREADABLE, Policy, Statement
-from proxy.access.policy_language import BUCKET_ACTIONS, Kind, parse_policy
+from proxy.access.policy_language import BUCKET_ACTIONS, PolicyKind, parse_policy
 from proxy.access.variables import as_wildcards
 from ringstead_common.messages import short
 
@@ -33,7 +33,7 @@ def compiled(text: str) -> Policy:
 
 def parse(text: str, bucket: str | None = None) -> Policy:
     """A policy, for this bucket if one is given. Raises MalformedPolicy with a message for whoever wrote it."""
-    policy = parse_policy(text, Kind.BUCKET)
+    policy = parse_policy(text, PolicyKind.BUCKET)
     if bucket is not None:
         for statement in policy.statements:
             _check(statement, bucket)

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 from proxy.access.conditions import Context, MalformedPolicy
 from proxy.access.policy import UNREADABLE, Policy
-from proxy.access.policy_language import ANY_USER, Kind, parse_policy
+from proxy.access.policy_language import ANY_USER, PolicyKind, parse_policy
 from proxy.identity.users import IamPrincipal, User
 
 
@@ -38,7 +38,7 @@ _OF_OWNERS: Final = PolicyVerdict("", True, True)
 
 
 @lru_cache(1024)
-def _stored(text: str, kind: Kind) -> Policy:
+def _stored(text: str, kind: PolicyKind) -> Policy:
     try:
         return parse_policy(text, kind)
     except MalformedPolicy:
@@ -48,7 +48,7 @@ def _stored(text: str, kind: Kind) -> Policy:
 @lru_cache(1024)
 def combined(texts: tuple[str, ...]) -> Policy:
     """Several identity policies as one."""
-    return Policy([statement for text in texts for statement in _stored(text, Kind.IDENTITY).statements])
+    return Policy([statement for text in texts for statement in _stored(text, PolicyKind.IDENTITY).statements])
 
 
 def needs_tags(principal: IamPrincipal) -> bool:
@@ -78,7 +78,7 @@ def direct_names(user: User, verdict: PolicyVerdict) -> tuple[str, ...]:
 def may_assume(user: User, context: Context, role_arn: str, trust_policy: str) -> bool:
     """Whether a caller may assume a role. Unlike at AWS, no trust policy lifts a caller's ceilings."""
     verdict = verdict_of(user, context, role_arn)
-    trust = _stored(trust_policy, Kind.TRUST)
+    trust = _stored(trust_policy, PolicyKind.TRUST)
     denial, trusted = trust.decide(context, role_arn, (*user.names, ANY_USER))
     if verdict.denial or denial or not trusted or not verdict.below_ceilings:
         return False
@@ -89,5 +89,5 @@ def may_assume(user: User, context: Context, role_arn: str, trust_policy: str) -
 
 def trusts_provider(context: Context, provider_arn: str, trust_policy: str) -> bool:
     """Whether a role is open to a web identity, whose claims are in the context."""
-    denial, trusted = _stored(trust_policy, Kind.TRUST).decide(context, "", (provider_arn,))
+    denial, trusted = _stored(trust_policy, PolicyKind.TRUST).decide(context, "", (provider_arn,))
     return trusted and not denial

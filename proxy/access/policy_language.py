@@ -29,7 +29,7 @@ from ringstead_common.messages import short
 from ringstead_common.text import BadJson, json_document
 
 
-class Kind(Enum):
+class PolicyKind(Enum):
     """What a policy belongs to."""
 
     BUCKET = "bucket policy"
@@ -42,9 +42,9 @@ ANY_USER: Final = "/users"
 _VERSIONS: Final = ("2012-10-17", "2008-10-17")
 _COMMON: Final = ("Sid", "Effect", "Action", "NotAction", "Condition")
 _ELEMENTS: Final = {
-    Kind.BUCKET: (*_COMMON, "Principal", "NotPrincipal", "Resource", "NotResource"),
-    Kind.IDENTITY: (*_COMMON, "Resource", "NotResource"),
-    Kind.TRUST: (*_COMMON, "Principal"),
+    PolicyKind.BUCKET: (*_COMMON, "Principal", "NotPrincipal", "Resource", "NotResource"),
+    PolicyKind.IDENTITY: (*_COMMON, "Resource", "NotResource"),
+    PolicyKind.TRUST: (*_COMMON, "Principal"),
 }
 _PRINCIPAL: Final = re.compile(
     r"arn:aws:(?:iam::([^:/]+):(?:user|role)/[^*]+|sts::([^:/]+):assumed-role/[^/*]+/[^/*]+)"
@@ -59,9 +59,9 @@ _OF_BUCKETS: Final = frozenset(
     for name in (*(one.value for one in BUCKET_ACTIONS - {Action.MANAGE_BUCKET}), *WITHOUT_REQUESTS)
 )
 _KNOWN_ACTIONS: Final = {
-    Kind.BUCKET: _OF_BUCKETS,
-    Kind.IDENTITY: _OF_BUCKETS | {"s3:createbucket", "s3:listallmybuckets"},
-    Kind.TRUST: frozenset(
+    PolicyKind.BUCKET: _OF_BUCKETS,
+    PolicyKind.IDENTITY: _OF_BUCKETS | {"s3:createbucket", "s3:listallmybuckets"},
+    PolicyKind.TRUST: frozenset(
         ("sts:assumerole", "sts:assumerolewithwebidentity", "sts:tagsession", "sts:setsourceidentity")
     ),
 }
@@ -85,7 +85,7 @@ def check_readable_by_0_2(policy: Policy) -> None:
                 )
 
 
-def parse_policy(text: str, kind: Kind) -> Policy:
+def parse_policy(text: str, kind: PolicyKind) -> Policy:
     """A policy. Raises MalformedPolicy with a message for whoever wrote it."""
     try:
         root = json_document(text, unique_keys=True)  # a repeated key would silently drop a condition
@@ -121,7 +121,7 @@ def _only(found: Mapping[str, Any], known: Iterable[str], where: str) -> None:
             raise MalformedPolicy(f"Unknown field {short(name)} in a {where}")
 
 
-def _statement(written: object, index: int, kind: Kind, variables: bool) -> Statement:
+def _statement(written: object, index: int, kind: PolicyKind, variables: bool) -> Statement:
     """One statement; `variables`: whether the policy's version of the language has them."""
     if not isinstance(written, dict):
         raise MalformedPolicy("Each Statement must be an object")
@@ -135,11 +135,11 @@ def _statement(written: object, index: int, kind: Kind, variables: bool) -> Stat
     allows = effect == "Allow"
     if allows and "NotPrincipal" in written:
         raise MalformedPolicy("NotPrincipal can only be used with the effect Deny")
-    principals = None if kind is Kind.IDENTITY else _principals(written, kind)
-    if kind is Kind.TRUST and allows and principals is None:
+    principals = None if kind is PolicyKind.IDENTITY else _principals(written, kind)
+    if kind is PolicyKind.TRUST and allows and principals is None:
         principals = frozenset((ANY_USER,))
     actions = _actions(written, kind, allows)
-    resources = ["*"] if kind is Kind.TRUST else _resources(written, kind)
+    resources = ["*"] if kind is PolicyKind.TRUST else _resources(written, kind)
     conditions = _conditions(written.get("Condition", {}), variables)
     keys = variable_keys(resources) if variables else {}
     for condition in conditions:
@@ -176,20 +176,20 @@ def _texts(value: object, name: str) -> list[str]:
     return texts
 
 
-def _principals(written: Mapping[str, Any], kind: Kind) -> frozenset[str] | None:
+def _principals(written: Mapping[str, Any], kind: PolicyKind) -> frozenset[str] | None:
     """Whom a statement names; None: everybody."""
     found = [name for name in ("Principal", "NotPrincipal") if name in written]
     if len(found) != 1:
         raise MalformedPolicy("A statement must have either Principal or NotPrincipal")
     element = found[0]
     value = {"AWS": "*"} if written[element] == "*" else written[element]
-    if isinstance(value, dict) and set(value) == {"Service"} and kind is not Kind.TRUST:
+    if isinstance(value, dict) and set(value) == {"Service"} and kind is not PolicyKind.TRUST:
         allows = element == "Principal" and written.get("Effect") == "Allow"
         if allows and set(_texts(value["Service"], element)) <= {"logging.s3.amazonaws.com", "s3.amazonaws.com"}:
             return (
                 frozenset()
             )  # AWS needs this for access logs and inventories. Here they need no policy: it names no user
-    types = ("AWS", "Federated") if kind is Kind.TRUST else ("AWS",)
+    types = ("AWS", "Federated") if kind is PolicyKind.TRUST else ("AWS",)
     if not isinstance(value, dict) or not value or not set(value) <= set(types):
         expected = " or ".join(f'{{"{name}": …}}' for name in types)
         raise MalformedPolicy(f'Invalid principal in policy: "*" or {expected} is expected')
@@ -226,7 +226,7 @@ def _principal(written: str) -> str:
     return project
 
 
-def _actions(written: Mapping[str, Any], kind: Kind, allows: bool) -> Patterns:
+def _actions(written: Mapping[str, Any], kind: PolicyKind, allows: bool) -> Patterns:
     """The actions that a statement names."""
     element, patterns = _one_of(written, "Action", "NotAction")
     restricts = allows == (element == "NotAction")
@@ -234,16 +234,16 @@ def _actions(written: Mapping[str, Any], kind: Kind, allows: bool) -> Patterns:
         lower = pattern.lower()
         if not allows and element == "Action" and lower.startswith("kms:"):
             raise MalformedPolicy(f"Denying {short(pattern)} would have no effect here; deny the S3 actions instead")
-        must_exist = kind is not Kind.IDENTITY or (restricts and lower.startswith("s3:"))
+        must_exist = kind is not PolicyKind.IDENTITY or (restricts and lower.startswith("s3:"))
         if not _ACTION.fullmatch(lower) or (must_exist and not any(map(Patterns([lower]).match, _KNOWN_ACTIONS[kind]))):
             raise MalformedPolicy(f"Policy has invalid action: {short(pattern)}")
     return Patterns([pattern.lower() for pattern in patterns])
 
 
-def _resources(written: Mapping[str, Any], kind: Kind) -> list[str]:
+def _resources(written: Mapping[str, Any], kind: PolicyKind) -> list[str]:
     """The ARNs that a statement names."""
     _, resources = _one_of(written, "Resource", "NotResource")
-    beginning = BUCKET_ARN if kind is Kind.BUCKET else "arn:"
+    beginning = BUCKET_ARN if kind is PolicyKind.BUCKET else "arn:"
     for arn in resources:
         if arn != "*" and (not arn.startswith(beginning) or arn == BUCKET_ARN or arn.count(":") < 5):
             raise MalformedPolicy(f"Policy has invalid resource: {short(arn, 128)}")

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 from urllib.parse import quote
 
-from proxy.access.policy_language import ANY_USER, Kind, parse_policy
+from proxy.access.policy_language import ANY_USER, PolicyKind, parse_policy
 from proxy.iam.call import NOUNS, Call, Operation, caller_arn
 from proxy.iam.credentials import KEYS_MAX
 from proxy.iam.policies import ATTACHED_MAX, VERSIONS_MAX, boundary_of
@@ -147,9 +147,9 @@ def _with_settings(call: Call, role: Role) -> Role:
 
 async def _trust_policy(call: Call, parameter: str) -> str:
     """A trust policy whose users and roles exist. A provider may be registered later."""
-    text = call.parameters.policy(parameter, Kind.TRUST)
+    text = call.parameters.policy(parameter, PolicyKind.TRUST)
     providers = f"arn:aws:iam::{call.user.project}:{Provider.kind}/"
-    for name in sorted(parse_policy(text, Kind.TRUST).principals - {ANY_USER}):
+    for name in sorted(parse_policy(text, PolicyKind.TRUST).principals - {ANY_USER}):
         if not name.startswith(providers) and not await UserStore(call.store).is_principal(name):
             raise IamError("MalformedPolicyDocument", f"Invalid principal in policy: there is no {name!a}.")
     return text

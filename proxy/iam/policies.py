@@ -15,7 +15,7 @@ from typing import Final
 from urllib.parse import quote
 
 from proxy.access.bucket_policy import POLICY_BYTES_MAX
-from proxy.access.policy_language import Kind
+from proxy.access.policy_language import PolicyKind
 from proxy.iam.call import NOUNS, Call, Operation
 from proxy.iam.protocol import PAGING, IamError, Result, check_limit
 from proxy.iam.tags import show_tags, with_tags
@@ -39,7 +39,7 @@ def _inline_name(call: Call, holder: Holder, *, new: bool = False) -> str:
 
 
 async def _put_inline(kind: type[Holder], call: Call) -> None:
-    document = call.parameters.policy("PolicyDocument", Kind.IDENTITY)
+    document = call.parameters.policy("PolicyDocument", PolicyKind.IDENTITY)
     holder = call.get(kind)
     inline = {**holder.inline, _inline_name(call, holder, new=True): document}
     check_limit(len("".join(inline.values()).encode()), POLICY_BYTES_MAX, f"bytes of inline policies for a {kind.kind}")
@@ -164,7 +164,7 @@ def _describer(call: Call) -> Callable[[ManagedPolicy], Result]:
 
 
 def _new_version(call: Call) -> PolicyVersion:
-    return PolicyVersion(call.parameters.policy("PolicyDocument", Kind.IDENTITY), call.now_us)
+    return PolicyVersion(call.parameters.policy("PolicyDocument", PolicyKind.IDENTITY), call.now_us)
 
 
 async def _create(call: Call) -> Result:

@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl
 
 from proxy.access.bucket_policy import POLICY_BYTES_MAX
 from proxy.access.conditions import MalformedPolicy
-from proxy.access.policy_language import Kind, check_readable_by_0_2, parse_policy
+from proxy.access.policy_language import PolicyKind, check_readable_by_0_2, parse_policy
 from proxy.s3.xml import DECLARATION, escape
 from ringstead_common.messages import short_message
 
@@ -158,7 +158,7 @@ class Parameters:
         numbers = sorted(dict.fromkeys(found[1] for found in matches if found), key=int)
         return [self.text(f"{name}.member.{number}{field}", default, chars_max) for number in numbers]
 
-    def policy(self, name: str, kind: Kind) -> str:
+    def policy(self, name: str, kind: PolicyKind) -> str:
         """A valid policy document, without an editor's byte-order mark."""
         text = self._values.get(name, "").removeprefix("\ufeff")
         if len(text.encode()) > POLICY_BYTES_MAX:

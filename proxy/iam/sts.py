@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from proxy.access.conditions import Context
 from proxy.access.identity_policy import may_assume, trusts_provider, verdict_of
-from proxy.access.policy_language import Kind
+from proxy.access.policy_language import PolicyKind
 from proxy.access.variables import Value
 from proxy.iam.call import caller_arn, denied
 from proxy.iam.issuers import Issuers
@@ -200,7 +200,7 @@ def _with_policies(session: Session, directory: Directory, parameters: Parameter
     for arn in arns:
         if directory.by_arn(ManagedPolicy, arn) is None:
             raise IamError("MalformedPolicyDocument", f"The project {directory.project} has no policy {arn}.")
-    policy = parameters.policy("Policy", Kind.IDENTITY) if "Policy" in parameters else ""
+    policy = parameters.policy("Policy", PolicyKind.IDENTITY) if "Policy" in parameters else ""
     return replace(session, policy=policy, policy_arns=tuple(arns))
 
 

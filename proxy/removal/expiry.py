@@ -41,7 +41,7 @@ from proxy.store.replicas.ballots import Ballot
 from proxy.store.replicas.locking import DeviceTime, hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.quorum import Confirm
-from proxy.store.sites.changes import Kind
+from proxy.store.sites.changes import ChangeKind
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import unlink_expired
 from proxy.store.version_names import is_version, own_name, version_id
@@ -142,7 +142,7 @@ class Expiry:
             await self.unlist_version(stored, timestamp)
         else:
             await self._unlist(version.key, timestamp, entry.timestamp)
-        await store.changes.add(stored, info, Kind.DELETED)
+        await store.changes.add(stored, info, ChangeKind.DELETED)
         settings = store.containers.last_settings(stored)
         if settings.notifications:
             named = is_version(stored) or settings.versioning

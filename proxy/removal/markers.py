@@ -25,7 +25,7 @@ from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.newest_version import name_of
 from proxy.store.replicas.quorum import Confirm
-from proxy.store.sites.changes import Kind
+from proxy.store.sites.changes import ChangeKind
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import is_version, null_row, position, version_id, version_name
 from storage_node.wire.operations import ObjectEntry, PutObject
@@ -64,7 +64,7 @@ async def cover_version(
     elif listed_objects((row,))[0].timestamp <= max(entry.meta_timestamp, object_info(entry).modified_timestamp):
         await store.late_rows.write(target, max(timestamp, row.timestamp + 1), 0, 0, b"", deleted=True)
     await store.leftover_segments.after(stored.key, noted, result)
-    await store.changes.add(target, marker, Kind.CREATED)
+    await store.changes.add(target, marker, ChangeKind.CREATED)
     with expiring():
         await store.events.removed(target, hold.timestamp, version_id(stored), marker=True)
 

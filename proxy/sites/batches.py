@@ -34,7 +34,7 @@ from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.entry import CorruptEntry
 from proxy.store.model import SYMLINK, StoreError
 from proxy.store.replica_marks import data_provenance
-from proxy.store.sites.changes import Change, Kind
+from proxy.store.sites.changes import Change, ChangeKind
 from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.version_names import NULL, id_of
 
@@ -63,7 +63,7 @@ def groups_of(versions: Versions) -> list[Versions]:
 
 def _creates(change: Change, version: int) -> bool:
     is_plain = change.on_handoffs is None and not change.delete_marker
-    return is_plain and change.kind == Kind.CREATED and change.version == version
+    return is_plain and change.kind == ChangeKind.CREATED and change.version == version
 
 
 class Batches:

@@ -18,7 +18,7 @@ from proxy.store.model import DeleteMarker, ListQuery, NoSuchObject, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import read
-from proxy.store.sites.changes import Change, Kind
+from proxy.store.sites.changes import Change, ChangeKind
 from proxy.store.sites.ledger import Ledger, copy_in
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import split_row, version_name, versions_container
@@ -45,7 +45,7 @@ async def read_history(
         listed = (split_row(row.name)[1] for row in await _rows_down_to(listing, target.name, anchor))
         versions.update(version for version in listed if version >= anchor)
     for change in changes:
-        if change.kind == Kind.DELETED:
+        if change.kind == ChangeKind.DELETED:
             history.deleted[change.version] = max(change.written, history.deleted.get(change.version, 0))
     await _look_up(store, target, versions, history)
     return history
@@ -54,7 +54,7 @@ async def read_history(
 async def read_changed(store: ObjectStore, ledger: Ledger, target: ObjectName, changes: Sequence[Change]) -> History:
     """Only the versions that were created or updated, for a target that sorts them into their places itself."""
     history = History()
-    for version in sorted({change.version for change in changes if change.kind == Kind.UPDATED}):
+    for version in sorted({change.version for change in changes if change.kind == ChangeKind.UPDATED}):
         if (copy := await ledger.copy_of(target.name, version)) is not None:
             history.copies[version] = copy
     await _look_up(store, target, {change.version for change in changes}, history)

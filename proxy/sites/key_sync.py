@@ -21,7 +21,7 @@ from proxy.sites.upload import Stored
 from proxy.store.bucket_settings.site_rules import Link
 from proxy.store.model import NoSuchObject, Provenance, StoreError, Unavailable
 from proxy.store.replica_marks import REPLICA_UPDATE, bucket_id, locks_of, pack_provenance
-from proxy.store.sites.changes import Change, Kind
+from proxy.store.sites.changes import Change, ChangeKind
 from proxy.store.sites.ledger import Copy, Ledger
 from proxy.store.version_names import NULL
 from storage_node.timestamp import microseconds
@@ -59,7 +59,7 @@ class KeySync:
         target = self._target
         store, name = target.store, target.name_of(key)
         unseen = [change for change in changes if not await is_on_primaries(store, name, change)]
-        if target.state.id and changes and not whole and all(change.kind != Kind.DELETED for change in changes):
+        if target.state.id and changes and not whole and all(change.kind != ChangeKind.DELETED for change in changes):
             history = await read_changed(store, self._ledger, name, changes)
         else:
             history = await read_history(store, self._ledger, name, changes, whole=whole)

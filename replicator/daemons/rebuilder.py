@@ -161,11 +161,11 @@ class PlacementGroups(Protocol):
     async def compare(self, *, moves_paused: bool) -> Comparison | None:
         """Compare the digests of all devices; None if that was interrupted."""
 
-    async def visit(self, group: int, redundancy_max: int | None, work: Work) -> GroupReport | None:
+    async def visit(self, group: int, redundancy_max: int | None, work: RebuildMeter) -> GroupReport | None:
         """Repair a group's bodies with at most this redundancy (None: only count); None if a device fell silent."""
 
 
-class Work:
+class RebuildMeter:
     """The pace of a rebuilder, and the count of what it has done."""
 
     def __init__(self, settings: RebuilderSettings, budget: RepairBudget | None = None) -> None:
@@ -246,7 +246,7 @@ class Rebuilder:
         self._peers, self._groups = peers, groups
         self.settings = settings
         self._shuffle, self._budget = shuffle, budget or RepairBudget(peers, move_orders)
-        self._work = Work(settings, self._budget)
+        self._work = RebuildMeter(settings, self._budget)
         self._open: dict[int, _Group] = {}
         self._view: Hashable = None
         self._passes = self._open_max = 0

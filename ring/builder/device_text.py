@@ -17,7 +17,7 @@ import ipaddress
 import re
 from dataclasses import dataclass, replace
 
-from ring.topology import Device, Kind, Topology, TopologyError, check_weight
+from ring.topology import Device, DeviceKind, Topology, TopologyError, check_weight
 
 NOTE = "note"
 REPLICATION_IP = "replication_ip"
@@ -64,7 +64,7 @@ class Search:
     replication_port: int | None = None
     weight: float | None = None
     note: str | None = None
-    kind: Kind | None = None
+    kind: DeviceKind | None = None
 
     def matches(self, device: Device) -> bool:
         """Whether the device is one of those."""
@@ -123,7 +123,7 @@ class InfoChange:
         )
 
 
-def parse_device(text: str, weight: str, device_id: int, kind: Kind = "disk") -> Device:
+def parse_device(text: str, weight: str, device_id: int, kind: DeviceKind = "disk") -> Device:
     """The device of `r1z2-10.0.0.1:6200/sdb` and a weight. DeviceTextError quotes what can't be understood."""
     match = _ADD.fullmatch(text)
     if match is None:

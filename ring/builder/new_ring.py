@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from ring.builder.rebalance import make_plan, rebalance
 from ring.builder.topology_file import Design, Settings
 from ring.ring import Ring
-from ring.topology import Device, Kind, Topology
+from ring.topology import Device, DeviceKind, Topology
 
 
 def build_ring(
@@ -22,7 +22,7 @@ def build_ring(
     seed: int,
     *,
     overload: float = 0.0,
-    kind: Kind = "disk",
+    kind: DeviceKind = "disk",
     epoch: int = 1,
 ) -> Ring:
     """A ring of these devices; the same arguments give the same ring.

@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 
 from ring.builder.quota import DEVICE_LEVEL, Quotas
 from ring.builder.selection import Budget, pick, rank_within
-from ring.builder.wide_domain import ABSENT, NOWHERE, Bools, Numbers, WideDomain, Work
+from ring.builder.wide_domain import ABSENT, NOWHERE, Bools, Numbers, ReassignmentState, WideDomain
 from ring.shuffle import Shuffler
 
 
@@ -39,7 +39,7 @@ def reassign(quotas: Quotas, home: NDArray[np.int32], locked: Bools, seed: int) 
     Returns an array like `home` without NOWHERE. Deterministic.
     """
     flat = home.ravel().copy()
-    work = Work(
+    work = ReassignmentState(
         quotas=quotas,
         home=home.ravel(),
         devices=flat,
@@ -71,7 +71,9 @@ def reassign(quotas: Quotas, home: NDArray[np.int32], locked: Bools, seed: int) 
     return work.devices.reshape(home.shape)
 
 
-def _settle_leaves(work: Work, shape: tuple[int, ...], leaf_of_slot: Numbers, leaf_of_device: Numbers) -> None:
+def _settle_leaves(
+    work: ReassignmentState, shape: tuple[int, ...], leaf_of_slot: Numbers, leaf_of_device: Numbers
+) -> None:
     """Within domains that hold no partition twice: devices above their quota give, those below take."""
     slots = np.arange(work.devices.size, dtype=np.int64).reshape(shape)
     _send_home(work, leaf_of_slot, leaf_of_device)
@@ -96,7 +98,7 @@ def _settle_leaves(work: Work, shape: tuple[int, ...], leaf_of_slot: Numbers, le
     work.held += lack
 
 
-def _send_home(work: Work, leaf_of_slot: Numbers, leaf_of_device: Numbers) -> None:
+def _send_home(work: ReassignmentState, leaf_of_slot: Numbers, leaf_of_device: Numbers) -> None:
     """What was given up and came back to its domain goes to its own device again, if that has room."""
     lack = np.maximum(work.quotas.counts[DEVICE_LEVEL] - work.held, 0)
     astray = np.flatnonzero((work.devices == NOWHERE) & (work.home >= 0))

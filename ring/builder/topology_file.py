@@ -42,7 +42,7 @@ from typing import Any, NamedTuple, TypeAlias, get_args
 from ring.device_classes import device_class, is_bodies_only, weight_of, with_class
 from ring.layouts import BODY_WEIGHT_KEY, CLASS_KEY
 from ring.ring import PART_POWER_MAX, REPLICA_COUNT_MAX, SEED_MAX
-from ring.topology import Device, Kind, Topology, TopologyError
+from ring.topology import Device, DeviceKind, Topology, TopologyError
 from ringstead_common.text import toml_document
 
 Place: TypeAlias = tuple[str, int, str]
@@ -77,7 +77,7 @@ class Settings:
     min_part_hours: int
     overload: float = 0.0
     seed: int = 0
-    kind: Kind = "disk"
+    kind: DeviceKind = "disk"
 
     def __post_init__(self) -> None:
         if not 0 <= self.part_power <= PART_POWER_MAX:
@@ -90,8 +90,8 @@ class Settings:
             raise TopologyError(f"overload {self.overload:g} is outside 0..{OVERLOAD_MAX:g}")
         if not 0 <= self.seed <= SEED_MAX:
             raise TopologyError(f"seed {self.seed} is outside 0..2**64-1")
-        if self.kind not in get_args(Kind):
-            raise TopologyError(f"kind {self.kind!r} is not one of {', '.join(get_args(Kind))}")
+        if self.kind not in get_args(DeviceKind):
+            raise TopologyError(f"kind {self.kind!r} is not one of {', '.join(get_args(DeviceKind))}")
 
     @property
     def part_count(self) -> int:

@@ -46,7 +46,7 @@ _LOT_ROUNDS = 12
 
 
 @dataclass(slots=True)
-class Work:
+class ReassignmentState:
     """What all domains share while a reassignment runs.
 
     home     where each replica was, [replica, partition], as a number of a device of the tree
@@ -93,7 +93,7 @@ class WideDomain:
     child     the child that each is in; NOWHERE: not placed yet; ABSENT: no replica
     """
 
-    def __init__(self, work: Work, level: int, children: NDArray[np.intp], slots: Numbers) -> None:
+    def __init__(self, work: ReassignmentState, level: int, children: NDArray[np.intp], slots: Numbers) -> None:
         self.work = work
         self.slots = slots
         self.first_child = int(children[0])

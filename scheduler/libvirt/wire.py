@@ -92,7 +92,7 @@ class Access:
     server_tls: ssl.SSLContext | None = None
 
 
-class Kind(IntEnum):
+class FrameKind(IntEnum):
     CALL = 1
     ANSWER = 2
     ERROR = 3
@@ -110,7 +110,7 @@ class Frames:
         self.stream = stream
         self._sending = trio.Lock()
 
-    async def send(self, kind: Kind, body: bytes = b"") -> None:
+    async def send(self, kind: FrameKind, body: bytes = b"") -> None:
         """Several tasks may send."""
         async with self._sending:
             await self.stream.send_all(_HEAD.pack(kind, len(body)) + body[:PIECE_BYTES])
@@ -120,7 +120,7 @@ class Frames:
     async def send_data(self, data: bytes) -> None:
         """The data may have any length."""
         for start in range(0, len(data), PIECE_BYTES):
-            await self.send(Kind.DATA, data[start : start + PIECE_BYTES])
+            await self.send(FrameKind.DATA, data[start : start + PIECE_BYTES])
 
     async def receive(self) -> tuple[int, bytes]:
         kind, length = _HEAD.unpack(await self.read(_HEAD.size))
@@ -286,7 +286,7 @@ class Agent:
         frames = Frames(stream)
         with self._silence(), trio.fail_after(silence_s or CONNECT_S):
             try:
-                await frames.send(Kind.CALL, call)
+                await frames.send(FrameKind.CALL, call)
                 return await frames.receive()
             except (OSError, trio.BrokenResourceError):
                 await trio.aclose_forcefully(stream)
@@ -313,7 +313,7 @@ class Agent:
         """What the agent gives to `Channel.send`. An error before its first piece is raised on entering."""
 
         async def pieces(kind: int, body: bytes) -> AsyncGenerator[bytes, None]:
-            while kind == Kind.DATA:
+            while kind == FrameKind.DATA:
                 yield body
                 kind, body = await self._next(frames)
 
@@ -327,7 +327,7 @@ class Agent:
         stream = await self._open(call.packed)
         try:
             kind, _ = await self._next(Frames(stream))
-            assert kind == Kind.TUNNEL, kind
+            assert kind == FrameKind.TUNNEL, kind
         except BaseException:
             await trio.aclose_forcefully(stream)
             raise
@@ -348,7 +348,7 @@ class Agent:
                 frames = Frames(stream)
                 await frames.prove_key(self.access.key, as_agent=False)
                 _untie(stream)
-                await frames.send(Kind.CALL, call)
+                await frames.send(FrameKind.CALL, call)
             except BaseException:
                 await trio.aclose_forcefully(stream)
                 raise
@@ -366,9 +366,9 @@ class Agent:
                 with self._silence(), trio.fail_after(silence_s or SILENCE_S):
                     received = await frames.receive()
             (kind, body), received = received, None
-            if kind == Kind.ERROR:
+            if kind == FrameKind.ERROR:
                 raise _unpack_error(body)
-            if kind != Kind.HEARTBEAT:
+            if kind != FrameKind.HEARTBEAT:
                 return kind, body
             if (done := msgpack.unpackb(body)) is not None:
                 progress(done)
@@ -404,7 +404,7 @@ async def _upload(pieces: AsyncIterable[bytes], stream: trio.abc.Stream) -> None
         except BROKEN:
             return
     try:
-        await frames.send(Kind.END)
+        await frames.send(FrameKind.END)
     except BROKEN:
         return
 

@@ -12,14 +12,14 @@ import trio
 
 from scheduler.metal.machines import node_of
 from scheduler.records.infrastructure.machines import MachineRecord
-from scheduler.tasks.machine_site import Site
+from scheduler.tasks.machine_site import MachineServices
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import WrongStateForThis
 
 _STOPPING: Final = trio.lowlevel.RunVar[trio.Lock | None]("stopping", None)
 
 
-def site_of(tools: Tools) -> Site:
+def site_of(tools: Tools) -> MachineServices:
     """Raises WrongStateForThis."""
     if tools.site is None:
         raise WrongStateForThis(

@@ -8,7 +8,7 @@ Invariant: this module imports no record and no library, because every command l
 
 from typing import Final
 
-from scheduler.records.mapping.declaration import Command, Kind, Listing, Owner, Quota, Stored
+from scheduler.records.mapping.declaration import Command, Listing, Owner, Quota, RecordKind, Stored
 
 NAME_IN_PROJECT: Final = ("project name",)
 """A value for `Stored.unique`: no project has the same name twice."""
@@ -18,12 +18,12 @@ SERVERS, NETWORKS, BACKUPS, HOSTS = "Servers and volumes", "Networks", "Backups"
 """Sections of `ringstead --help`."""
 
 KINDS: Final = (
-    Kind(
+    RecordKind(
         "host aggregate",
         Stored("scheduler.records.infrastructure.aggregates.AggregateRecord", "aggregates", unique=("name", "number")),
         name="aggregate",
     ),
-    Kind(
+    RecordKind(
         "flavor",
         Stored("scheduler.records.types.FlavorRecord", "flavors", unique=("name",)),
         name="flavor",
@@ -33,7 +33,7 @@ KINDS: Final = (
             "flavor", "ringstead.commands.cloud.compute.flavors", SERVERS, "Server sizes: vCPUs, memory and disk."
         ),
     ),
-    Kind(
+    RecordKind(
         "server group",
         Stored("scheduler.records.types.GroupRecord", "server_groups", NAME_IN_PROJECT),
         name="group",
@@ -41,14 +41,14 @@ KINDS: Final = (
         listing=Listing("ListGroups", "groups"),
         command=Command("server group"),
     ),
-    Kind(
+    RecordKind(
         "host",
         Stored("scheduler.records.types.HostRecord", "hosts", indexed="pool_id"),
         name="host",
         listing=Listing("ListHosts", "hosts", by_project=False),
         command=Command("host", "ringstead.commands.cloud.infrastructure.hosts", HOSTS, "Hosts of the pools."),
     ),
-    Kind(
+    RecordKind(
         "image",
         Stored("scheduler.records.types.ImageRecord", "images", NAME_IN_PROJECT, wide="transfer_heartbeat"),
         name="image",
@@ -59,14 +59,14 @@ KINDS: Final = (
             "image", "ringstead.commands.cloud.image.images", SERVERS, "Disk images and ISOs that servers boot from."
         ),
     ),
-    Kind(
+    RecordKind(
         "pool",
         Stored("scheduler.records.types.PoolRecord", "pools", unique=("name",), wide="verify"),
         name="pool",
         listing=Listing("ListPools", "pools", by_project=False),
         command=Command("pool", "ringstead.commands.cloud.infrastructure.pools", HOSTS, "Pools of hosts."),
     ),
-    Kind(
+    RecordKind(
         "template",
         Stored("scheduler.records.compute.pool_templates.PoolTemplateRecord", "pool_templates"),
         name="template",
@@ -79,7 +79,7 @@ KINDS: Final = (
             "Templates of the pools, and who may use them.",
         ),
     ),
-    Kind(
+    RecordKind(
         "server",
         Stored("scheduler.records.types.ServerRecord", "servers", NAME_IN_PROJECT, indexed="group_id host_id"),
         name="server",
@@ -87,20 +87,20 @@ KINDS: Final = (
         listing=Listing("ListServers", "servers"),
         command=Command("server", "ringstead.commands.cloud.compute.servers", SERVERS, "Virtual machines."),
     ),
-    Kind(
+    RecordKind(
         "SR",
         Stored("scheduler.records.types.SrRecord", "srs", indexed="pool_id"),
         name="storage",
         listing=Listing("ListStorage", "srs", by_project=False),
         command=Command("volume storage"),
     ),
-    Kind(
+    RecordKind(
         "task",
         Stored("scheduler.records.types.TaskRecord", "tasks", wide="error"),
         name="task",
         command=Command("task", "ringstead.commands.cloud.tasks", SERVERS, "Background tasks on servers and volumes."),
     ),
-    Kind(
+    RecordKind(
         "volume",
         Stored("scheduler.records.types.VolumeRecord", "volumes", NAME_IN_PROJECT, indexed="server_id"),
         name="volume",
@@ -108,7 +108,7 @@ KINDS: Final = (
         listing=Listing("ListVolumes", "volumes"),
         command=Command("volume", "ringstead.commands.cloud.volume.volumes", SERVERS, "Disks that outlive servers."),
     ),
-    Kind(
+    RecordKind(
         "volume type",
         Stored("scheduler.records.volume.volume_types.VolumeTypeRecord", "volume_types", unique=("name",)),
         name="volume-type",
@@ -116,7 +116,7 @@ KINDS: Final = (
         listing=Listing("ListVolumeTypes", "types", by_project=False),
         command=Command("volume type"),
     ),
-    Kind(
+    RecordKind(
         "QoS spec",
         Stored(
             "scheduler.records.volume.volume_limits.QosSpecRecord",
@@ -126,7 +126,7 @@ KINDS: Final = (
         ),
         name="qos-spec",
     ),
-    Kind(
+    RecordKind(
         "backup",
         Stored(
             "scheduler.records.volume.backups.BackupRecord",
@@ -145,7 +145,7 @@ KINDS: Final = (
             "Backups of servers, volumes and the cluster's control data.",
         ),
     ),
-    Kind(
+    RecordKind(
         "backup schedule",
         Stored("scheduler.records.volume.backups.ScheduleRecord", "backup_schedules", NAME_IN_PROJECT),
         name="backup-schedule",
@@ -153,7 +153,7 @@ KINDS: Final = (
         listing=Listing("ListSchedules", "schedules"),
         command=Command("backup schedule"),
     ),
-    Kind(
+    RecordKind(
         "key pair",
         Stored(
             "scheduler.records.compute.first_boot.KeyPairRecord",
@@ -168,7 +168,7 @@ KINDS: Final = (
             "keypair", "ringstead.commands.cloud.compute.key_pairs", SERVERS, "SSH keys for logging in to servers."
         ),
     ),
-    Kind(
+    RecordKind(
         "load balancer",
         Stored("scheduler.records.network.balancers.BalancerRecord", "balancers", NAME_IN_PROJECT),
         name="load-balancer",
@@ -182,7 +182,7 @@ KINDS: Final = (
             "Load balancers for TCP, UDP, HTTP and TLS.",
         ),
     ),
-    Kind(
+    RecordKind(
         "certificate",
         Stored("scheduler.records.network.balancers.CertificateRecord", "certificates", NAME_IN_PROJECT),
         name="certificate",
@@ -196,7 +196,7 @@ KINDS: Final = (
             "TLS certificates of load balancers.",
         ),
     ),
-    Kind(
+    RecordKind(
         "network",
         Stored("scheduler.records.network.networks.NetworkRecord", "networks", NAME_IN_PROJECT),
         name="network",
@@ -205,7 +205,7 @@ KINDS: Final = (
         listing=Listing("ListNetworks", "networks"),
         command=Command("network", "ringstead.commands.cloud.network.networks", NETWORKS, "Networks that span pools."),
     ),
-    Kind(
+    RecordKind(
         "subnet",
         Stored("scheduler.records.network.networks.SubnetRecord", "subnets", NAME_IN_PROJECT, indexed="network_id"),
         name="subnet",
@@ -216,14 +216,14 @@ KINDS: Final = (
             "subnet", "ringstead.commands.cloud.network.subnets", NETWORKS, "Blocks of addresses on networks."
         ),
     ),
-    Kind(
+    RecordKind(
         "subnet pool",
         Stored("scheduler.records.network.networks.SubnetPoolRecord", "subnet_pools"),
         name="subnet-pool",
         owner=Owner.PROJECT,
         quota=Quota("subnet_pools", 1000),
     ),
-    Kind(
+    RecordKind(
         "port",
         Stored(
             "scheduler.records.network.networks.PortRecord", "ports", unique=("mac",), indexed="server_id network_id"
@@ -240,7 +240,7 @@ KINDS: Final = (
             "Network ports, their filters and allowed addresses.",
         ),
     ),
-    Kind(
+    RecordKind(
         "security group",
         Stored("scheduler.records.network.networks.SecurityGroupRecord", "security_groups", NAME_IN_PROJECT),
         name="security-group",
@@ -254,7 +254,7 @@ KINDS: Final = (
             "Packet filters that hosts enforce.",
         ),
     ),
-    Kind(
+    RecordKind(
         "rule",
         Stored(
             "scheduler.records.network.networks.RuleRecord",
@@ -270,7 +270,7 @@ KINDS: Final = (
             help="Number of rules in all security groups.",
         ),
     ),
-    Kind(
+    RecordKind(
         "router",
         Stored("scheduler.records.network.networks.RouterRecord", "routers", NAME_IN_PROJECT),
         name="router",
@@ -284,7 +284,7 @@ KINDS: Final = (
             "Routers between subnets and an external network.",
         ),
     ),
-    Kind(
+    RecordKind(
         "floating address",
         Stored(
             "scheduler.records.network.networks.FloatingIpRecord",
@@ -302,13 +302,13 @@ KINDS: Final = (
             "External addresses that routers forward to servers.",
         ),
     ),
-    Kind(
+    RecordKind(
         "port forwarding",
         Stored(
             "scheduler.records.network.networks.PortForwardingRecord", "port_forwardings", indexed="floating_id port_id"
         ),
     ),
-    Kind(
+    RecordKind(
         "QoS policy",
         Stored("scheduler.records.network.qos.QosPolicyRecord", "qos_policies"),
         name="qos-policy",
@@ -318,7 +318,7 @@ KINDS: Final = (
             "qos", "ringstead.commands.cloud.network.qos", NETWORKS, "Bandwidth limits for ports and networks."
         ),
     ),
-    Kind(
+    RecordKind(
         "alarm",
         Stored(
             "scheduler.records.applications.alarms.AlarmRecord", "alarms", NAME_IN_PROJECT, wide="description reason"
@@ -331,7 +331,7 @@ KINDS: Final = (
             "alarm", "ringstead.commands.cloud.compute.alarms", SERVERS, "Alarms on load, events and health."
         ),
     ),
-    Kind(
+    RecordKind(
         "zone",
         None,
         name="zone",
@@ -344,7 +344,7 @@ KINDS: Final = (
             "Inspect and drain a zone, or preview and rehearse its loss.",
         ),
     ),
-    Kind(
+    RecordKind(
         "stack",
         Stored(
             "scheduler.records.applications.stacks.StackRecord",
@@ -361,7 +361,7 @@ KINDS: Final = (
             "stack", "ringstead.commands.cloud.stack.stacks", SERVERS, "Applications that a template describes."
         ),
     ),
-    Kind(
+    RecordKind(
         "database instance",
         Stored(
             "scheduler.records.applications.databases.DatabaseRecord",
@@ -381,7 +381,7 @@ KINDS: Final = (
             "Managed PostgreSQL, restorable to any moment.",
         ),
     ),
-    Kind(
+    RecordKind(
         "database backup",
         Stored(
             "scheduler.records.applications.databases.DatabaseBackupRecord",
@@ -393,7 +393,7 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         quota=Quota("database_backups", 1000),
     ),
-    Kind(
+    RecordKind(
         "database configuration",
         Stored(
             "scheduler.records.applications.databases.DatabaseConfigurationRecord",
@@ -404,8 +404,8 @@ KINDS: Final = (
         owner=Owner.PROJECT,
         quota=Quota("database_configurations", 1000),
     ),
-    Kind("datastore", None, name="datastore", owner=Owner.CLOUD),
-    Kind(
+    RecordKind("datastore", None, name="datastore", owner=Owner.CLOUD),
+    RecordKind(
         "machine",
         Stored(
             "scheduler.records.infrastructure.machines.MachineRecord",
@@ -423,7 +423,7 @@ KINDS: Final = (
             "Physical machines: install nodes and images on them.",
         ),
     ),
-    Kind(
+    RecordKind(
         "machine port",
         Stored(
             "scheduler.records.infrastructure.machines.MachinePortRecord",
@@ -433,12 +433,14 @@ KINDS: Final = (
         ),
         name="machine-port",
     ),
-    Kind(
+    RecordKind(
         "chassis", Stored("scheduler.records.infrastructure.machines.ChassisRecord", "machine_chassis"), name="chassis"
     ),
     # Parts of resources, and internal records.
-    Kind("database", Stored("scheduler.records.applications.databases.RepositoryRecord", "database_repositories")),
-    Kind(
+    RecordKind(
+        "database", Stored("scheduler.records.applications.databases.RepositoryRecord", "database_repositories")
+    ),
+    RecordKind(
         "database secret",
         Stored(
             "scheduler.records.applications.databases.DatabaseSecretsRecord",
@@ -446,13 +448,15 @@ KINDS: Final = (
             part_of=("id database_instances",),
         ),
     ),
-    Kind(
+    RecordKind(
         "installer",
         Stored("scheduler.records.infrastructure.machines.InstallerRecord", "machine_installers", wide="log"),
     ),
-    Kind("attempt", Stored("scheduler.records.infrastructure.attempts.AttemptRecord", "attempts")),
-    Kind("database lease", Stored("scheduler.records.applications.databases.DatabaseLeaseRecord", "database_leases")),
-    Kind(
+    RecordKind("attempt", Stored("scheduler.records.infrastructure.attempts.AttemptRecord", "attempts")),
+    RecordKind(
+        "database lease", Stored("scheduler.records.applications.databases.DatabaseLeaseRecord", "database_leases")
+    ),
+    RecordKind(
         "stack source",
         Stored(
             "scheduler.records.applications.stacks.StackSourceRecord",
@@ -461,7 +465,7 @@ KINDS: Final = (
             part_of=OF_STACK,
         ),
     ),
-    Kind(
+    RecordKind(
         "stack resource",
         Stored(
             "scheduler.records.applications.stacks.StackResourceRecord",
@@ -471,7 +475,7 @@ KINDS: Final = (
             part_of=OF_STACK,
         ),
     ),
-    Kind(
+    RecordKind(
         "stack event",
         Stored(
             "scheduler.records.applications.stacks.StackEventRecord",
@@ -481,7 +485,7 @@ KINDS: Final = (
             part_of=(*OF_STACK, "root_id deleted_stacks"),
         ),
     ),
-    Kind(
+    RecordKind(
         "deleted stack",
         Stored(
             "scheduler.records.applications.stacks.DeletedStackRecord",
@@ -490,15 +494,15 @@ KINDS: Final = (
             project="owner",
         ),
     ),
-    Kind("BMC", Stored("scheduler.records.infrastructure.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
-    Kind(
+    RecordKind("BMC", Stored("scheduler.records.infrastructure.bmcs.BmcRecord", "host_bmcs", wide="url verify")),
+    RecordKind(
         "list of failures", Stored("scheduler.records.infrastructure.host_failures.HostFailuresRecord", "host_failures")
     ),
-    Kind(
+    RecordKind(
         "record of guest services",
         Stored("scheduler.records.compute.guest_services.GuestServicesRecord", "guest_services"),
     ),
-    Kind(
+    RecordKind(
         "history entry",
         Stored(
             "scheduler.records.applications.alarms.AlarmHistoryRecord",
@@ -507,7 +511,7 @@ KINDS: Final = (
             part_of=("alarm_id alarms",),
         ),
     ),
-    Kind(
+    RecordKind(
         "message",
         Stored(
             "scheduler.records.applications.alarms.AlarmMessageRecord",
@@ -516,10 +520,12 @@ KINDS: Final = (
             part_of=("alarm_id alarms",),
         ),
     ),
-    Kind("lease", Stored("scheduler.records.applications.alarms.AlarmLeaseRecord", "alarm_leases")),
-    Kind("cursor", Stored("scheduler.records.applications.alarms.AlarmCursorRecord", "alarm_cursors")),
-    Kind("deleted image", Stored("scheduler.records.compute.deleted_images.DeletedImageRecord", "deleted_images")),
-    Kind(
+    RecordKind("lease", Stored("scheduler.records.applications.alarms.AlarmLeaseRecord", "alarm_leases")),
+    RecordKind("cursor", Stored("scheduler.records.applications.alarms.AlarmCursorRecord", "alarm_cursors")),
+    RecordKind(
+        "deleted image", Stored("scheduler.records.compute.deleted_images.DeletedImageRecord", "deleted_images")
+    ),
+    RecordKind(
         "snapshot",
         Stored(
             "scheduler.records.types.SnapshotRecord",
@@ -529,21 +535,21 @@ KINDS: Final = (
         ),
         quota=Quota("snapshots", help="Number of snapshots of volumes and servers."),
     ),
-    Kind(
+    RecordKind(
         "zone record",
         Stored("scheduler.records.infrastructure.zones.ReportedZonesRecord", "reported_zones", wide="zones"),
     ),
-    Kind(
+    RecordKind(
         "limit",
         Stored(
             "scheduler.records.volume.volume_limits.TypeLimitsRecord", "volume_type_limits", wide="iops bytes_per_s"
         ),
     ),
-    Kind(
+    RecordKind(
         "description of a backup",
         Stored("scheduler.records.volume.backup_notes.BackupNotesRecord", "backup_notes", part_of=("id backups",)),
     ),
-    Kind(
+    RecordKind(
         "console token",
         Stored(
             "scheduler.records.compute.console_tokens.ConsoleTokenRecord",
@@ -552,7 +558,7 @@ KINDS: Final = (
             part_of=("server_id servers",),
         ),
     ),
-    Kind(
+    RecordKind(
         "first boot",
         Stored(
             "scheduler.records.compute.first_boot.FirstBootRecord",
@@ -561,7 +567,7 @@ KINDS: Final = (
             part_of=("id servers",),
         ),
     ),
-    Kind(
+    RecordKind(
         "listener",
         Stored(
             "scheduler.records.network.balancers.ListenerRecord",
@@ -570,7 +576,7 @@ KINDS: Final = (
             part_of=OF_BALANCER,
         ),
     ),
-    Kind(
+    RecordKind(
         "member pool",
         Stored(
             "scheduler.records.network.balancers.MemberPoolRecord",
@@ -579,7 +585,7 @@ KINDS: Final = (
             part_of=OF_BALANCER,
         ),
     ),
-    Kind(
+    RecordKind(
         "member",
         Stored(
             "scheduler.records.network.balancers.MemberRecord",
@@ -588,7 +594,7 @@ KINDS: Final = (
             part_of=OF_BALANCER,
         ),
     ),
-    Kind(
+    RecordKind(
         "health monitor",
         Stored(
             "scheduler.records.network.balancers.MonitorRecord",
@@ -598,7 +604,7 @@ KINDS: Final = (
             part_of=OF_BALANCER,
         ),
     ),
-    Kind(
+    RecordKind(
         "address",
         Stored(
             "scheduler.records.network.networks.AddressRecord",
@@ -607,8 +613,8 @@ KINDS: Final = (
             part_of=("owner_id ports", "owner_id floating_ips"),
         ),
     ),
-    Kind("network quota", Stored("scheduler.records.network.networks.NetworkQuotaRecord", "network_quotas")),
-    Kind(
+    RecordKind("network quota", Stored("scheduler.records.network.networks.NetworkQuotaRecord", "network_quotas")),
+    RecordKind(
         "bandwidth limit",
         Stored(
             "scheduler.records.network.qos.BandwidthLimitRecord",

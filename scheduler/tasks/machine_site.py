@@ -53,7 +53,7 @@ class BootService:
     is_own_dhcp: bool = False
 
 
-class Site(Protocol):
+class MachineServices(Protocol):
     """All methods raise SiteUnavailable. Nothing here is in the controller's database, so none of it goes back with that."""
 
     async def nodes(self) -> tuple[SiteNode, ...]:

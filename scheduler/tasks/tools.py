@@ -50,7 +50,7 @@ if TYPE_CHECKING:  # commands import this module, and must not load numpy
     from scheduler.backups.repository import BackupStore
     from scheduler.claims.booking import Booked
     from scheduler.placement.moves import Move, MovePlan
-    from scheduler.tasks.machine_site import Site
+    from scheduler.tasks.machine_site import MachineServices
 
 LACKS: Final = "lacks"
 """The key of `TaskData.lacks`, which is CAPACITY or QUOTA. A released name."""
@@ -161,7 +161,7 @@ class Tools:
     buckets: Callable[[Any, str, bool, Callable[[], Awaitable[None]]], Awaitable[Any]] | None = None
     """Carries out a request about a bucket, given its user, whether that is an administrator, and a check of the lease."""
     metrics: MetricStore | None = None
-    site: Site | None = None
+    site: MachineServices | None = None
     """The cluster that installs machines."""
     suspects: Suspects = field(default_factory=Suspects)
 

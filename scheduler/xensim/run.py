@@ -29,7 +29,7 @@ from scheduler.xensim.model.latency import Latencies
 from scheduler.xensim.model.pool import Account, Pool
 from scheduler.xensim.network.certificate import HostCertificates
 from scheduler.xensim.network.server import Server
-from scheduler.xensim.site import Site
+from scheduler.xensim.site import SimulatedPools
 
 PORT: Final = 9080
 TLS_PORT: Final = 9443
@@ -164,7 +164,7 @@ def make_server(
             pool.database.set(pif, IP=address)
     for pool in pools:
         refresh(pool)
-    site = Site(pools)
+    site = SimulatedPools(pools)
     if settings.state is not None:
         keeper.begin(site)
     return Server(site, clock=clock, note=keeper.note, certificates=HostCertificates(folder), tls=settings.tls)
@@ -175,7 +175,7 @@ def _address(settings: Settings, address: str, port: int) -> str:
     return f"{address}:{port}" if settings.one_address else address
 
 
-def server_listeners(site: Site, sockets: list[socket.socket]) -> list[tuple[Pool, Row, trio.SocketListener]]:
+def server_listeners(site: SimulatedPools, sockets: list[socket.socket]) -> list[tuple[Pool, Row, trio.SocketListener]]:
     """Each host with the listener at which it is served."""
     return [
         (pool, host, trio.SocketListener(trio.socket.from_stdlib_socket(sockets[_slot(host)])))
@@ -289,7 +289,7 @@ def _tls(settings: Settings, folder: Path, server: Server) -> tuple[ssl.SSLConte
     return context, cert
 
 
-def _announce(site: Site, settings: Settings, cert: Path | None, say: Callable[[str], None]) -> None:
+def _announce(site: SimulatedPools, settings: Settings, cert: Path | None, say: Callable[[str], None]) -> None:
     for pool in site.pools:
         for host in pool.database.rows("host"):
             role = "master" if host is pool.master else "slave"

@@ -27,7 +27,7 @@ from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.pool import Pool
 from scheduler.xensim.model.schema import CLASSES, WITHOUT_EVENTS, check
 from scheduler.xensim.model.storage import key_of
-from scheduler.xensim.site import Site
+from scheduler.xensim.site import SimulatedPools
 
 MAGIC: Final = "ringstead-xensim"
 VERSION: Final = 1
@@ -58,7 +58,7 @@ class Keeper:
             raise Unreadable(f"{folder} is used by another simulator") from None
         self._number = 0
         self._journal: BinaryIO | None = None
-        self._site: Site | None = None
+        self._site: SimulatedPools | None = None
         self._written: dict[Pool, int] = {}
         self._dead: dict[Pool, list[str]] = {}
 
@@ -81,7 +81,7 @@ class Keeper:
         _match_disks(pools)
         return pools
 
-    def begin(self, site: Site) -> None:
+    def begin(self, site: SimulatedPools) -> None:
         """Write a snapshot, and go on from there."""
         self._site = site
         self._snapshot()

@@ -20,7 +20,7 @@ class Settles(Protocol):
         ...
 
 
-class Site:
+class SimulatedPools:
     """A set of simulated pools."""
 
     def __init__(self, pools: Sequence[Pool]) -> None:

@@ -52,7 +52,7 @@ from storage_node.device.settings import DeviceSettings
 from storage_node.device.upkeep.check import Checker
 from storage_node.device.upkeep.opening import Parts
 from storage_node.device.upkeep.schedule import Upkeep
-from storage_node.device.upkeep.work import Progress, Work
+from storage_node.device.upkeep.work import Progress, UpkeepJob
 from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, ROOM_FOR_NOTHING, ROOM_FOR_RECORDS, Batch
 from storage_node.device.writes.decide import Decider
 from storage_node.errors import DeviceDamaged, DeviceFenced, DeviceFull, DeviceInUse
@@ -90,7 +90,7 @@ __all__ = [
     "ObjectReader",
     "Progress",
     "PutBlob",
-    "Work",
+    "UpkeepJob",
 ]
 
 DeviceWrite: TypeAlias = WriteOperation | PutBlob
@@ -116,7 +116,7 @@ def monotonic_ms() -> int:
 
 
 class Device:
-    """All calls in one thread, but sync(), BlobWriter and ObjectReader methods and Work.block()."""
+    """All calls in one thread, but sync(), BlobWriter and ObjectReader methods and UpkeepJob.block()."""
 
     def __init__(
         self,
@@ -617,7 +617,7 @@ class Device:
 
     # ------------------------------------------------------------------------------------------------------- background
 
-    def next_work(self) -> Work | None:
+    def next_work(self) -> UpkeepJob | None:
         """What is due: at most one piece at a time; ask again when it is DONE. Cheap: ask every 100 ms or so.
 
         Drive it in a task of its own, beside the commit loop:

@@ -19,7 +19,7 @@ from storage_node.device.device import BlobWriter, Device, ObjectReader, PutBlob
 from storage_node.errors import CorruptData, DeviceError, DeviceFull
 from storage_node.fragments import PROTOCOL_OF_FRAGMENTS, body_id_of
 from storage_node.server.group_commit import GroupCommit
-from storage_node.wire.bulk import CHUNK_BYTES, REQUESTS, BulkReader, Kind, as_bytes_view, message
+from storage_node.wire.bulk import CHUNK_BYTES, REQUESTS, BulkMessageKind, BulkReader, as_bytes_view, message
 from storage_node.wire.bursts import Burst, Bursts
 from storage_node.wire.codec import VERSION, decode_message
 from storage_node.wire.fields import OpenRead, PutBlobHeader, TransferEnd
@@ -96,9 +96,9 @@ class BulkSession:
                 if is_data:
                     raise ProtocolError("object data outside of a transfer")
                 transfer_id, kind, value = decode_message(payload, REQUESTS)
-                if kind == Kind.BEGIN_WRITE:
+                if kind == BulkMessageKind.BEGIN_WRITE:
                     await self._write(transfer_id)
-                elif kind == Kind.READ:
+                elif kind == BulkMessageKind.READ:
                     await self._read(transfer_id, value)
                 else:
                     raise ProtocolError("a commit without a transfer")
@@ -201,7 +201,7 @@ class BulkSession:
         if written.replaced_manifest is not None and len(written.replaced_manifest) > MESSAGE_BYTES_MAX // 2:
             written = written._replace(replaced_manifest=None, detail="the replaced manifest is too long to return")
         self._allow(self._settings.transfer_stall_s_max)
-        await send_all(self._transport, message(transfer_id, Kind.WRITTEN, written, self._version))
+        await send_all(self._transport, message(transfer_id, BulkMessageKind.WRITTEN, written, self._version))
 
     # ------------------------------------------------------------------------------------------------------------- reads
 
@@ -212,16 +212,16 @@ class BulkSession:
             reader.close()  # an earlier release would take the record's empty data for the object's bytes
             reader = Status.MISSING
         if isinstance(reader, Status):
-            await send_all(self._transport, message(transfer_id, Kind.OPENED, Found(reader), self._version))
+            await send_all(self._transport, message(transfer_id, BulkMessageKind.OPENED, Found(reader), self._version))
             return
         try:
             stop = reader.entry.size_bytes
             if request.stop is not None:
                 stop = min(stop, request.stop)
             found = Found(Status.FOUND, reader.entry)
-            await send_all(self._transport, message(transfer_id, Kind.OPENED, found, self._version))
+            await send_all(self._transport, message(transfer_id, BulkMessageKind.OPENED, found, self._version))
             end = await self._send_data(reader, request.start, stop)
-            await send_all(self._transport, message(transfer_id, Kind.END, end, self._version))
+            await send_all(self._transport, message(transfer_id, BulkMessageKind.END, end, self._version))
         finally:
             reader.close()
 
@@ -255,7 +255,7 @@ def _of_write(transfer_id: int, frame: tuple[bool, memoryview] | None) -> memory
     if is_data:
         return payload
     commit_id, kind, value = decode_message(payload, REQUESTS)
-    if kind != Kind.COMMIT or commit_id != transfer_id:
+    if kind != BulkMessageKind.COMMIT or commit_id != transfer_id:
         raise ProtocolError("neither data nor the commit of this transfer")
     assert isinstance(value, PutBlobHeader)
     return value

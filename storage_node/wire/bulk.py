@@ -48,7 +48,7 @@ CHUNK_BYTES = 256 * 1024
 but a Written with a replaced manifest, which its receiver reads by other means."""
 
 
-class Kind(IntEnum):
+class BulkMessageKind(IntEnum):
     """What a message of a bulk connection says."""
 
     BEGIN_WRITE = 1
@@ -59,11 +59,19 @@ class Kind(IntEnum):
     END = 6
 
 
-REQUESTS: dict[int, type] = {Kind.BEGIN_WRITE: BeginWrite, Kind.COMMIT: PutBlobHeader, Kind.READ: OpenRead}
-ANSWERS: dict[int, type] = {Kind.WRITTEN: Written, Kind.OPENED: Found, Kind.END: TransferEnd}
+REQUESTS: dict[int, type] = {
+    BulkMessageKind.BEGIN_WRITE: BeginWrite,
+    BulkMessageKind.COMMIT: PutBlobHeader,
+    BulkMessageKind.READ: OpenRead,
+}
+ANSWERS: dict[int, type] = {
+    BulkMessageKind.WRITTEN: Written,
+    BulkMessageKind.OPENED: Found,
+    BulkMessageKind.END: TransferEnd,
+}
 
 
-def message(transfer_id: int, kind: Kind, value: tuple[object, ...], version: int = VERSION) -> bytes:
+def message(transfer_id: int, kind: BulkMessageKind, value: tuple[object, ...], version: int = VERSION) -> bytes:
     """A frame of one message, for a peer that speaks this version of the protocol."""
     return frame(pack((transfer_id, int(kind), spoken(value, version))))
 

@@ -26,7 +26,16 @@ from typing import Any
 
 import trio
 
-from storage_node.wire.bulk import ANSWERS, CHUNK_BYTES, Block, BulkReader, Kind, as_bytes_view, make_block, message
+from storage_node.wire.bulk import (
+    ANSWERS,
+    CHUNK_BYTES,
+    Block,
+    BulkMessageKind,
+    BulkReader,
+    as_bytes_view,
+    make_block,
+    message,
+)
 from storage_node.wire.codec import decode_message
 from storage_node.wire.connect import Opened, Peer, dial
 from storage_node.wire.fields import VALIDATORS, BeginWrite, OpenRead, PutBlobHeader, TransferEnd, wrong
@@ -229,11 +238,11 @@ class _Transfer:
         if connection is not None:
             self._pool.release(connection)
 
-    def _read_message(self, payload: Buffer, expected: tuple[Kind, ...]) -> tuple[Kind, Any]:
+    def _read_message(self, payload: Buffer, expected: tuple[BulkMessageKind, ...]) -> tuple[BulkMessageKind, Any]:
         transfer_id, kind, value = decode_message(payload, ANSWERS)
         if transfer_id != self._id or kind not in expected:
             raise ProtocolError(f"message {kind} of transfer {transfer_id} is out of place")
-        return Kind(kind), value
+        return BulkMessageKind(kind), value
 
 
 class BulkWrite(_Transfer):
@@ -242,7 +251,7 @@ class BulkWrite(_Transfer):
     def __init__(self, pool: BulkPool, connection: _BulkConnection) -> None:
         super().__init__(pool, connection)
         self._answers = FrameReader(ANSWER_FRAME_BYTES_MAX)
-        self._unsent: list[Buffer] = [message(self._id, Kind.BEGIN_WRITE, BeginWrite(), self._version)]
+        self._unsent: list[Buffer] = [message(self._id, BulkMessageKind.BEGIN_WRITE, BeginWrite(), self._version)]
         self.failure: BulkFailed | None = None
         """What `push` has met. The next `offer` raises it."""
         self.rests_since_s = trio.current_time()
@@ -339,7 +348,7 @@ class BulkWrite(_Transfer):
         with self._guard(self._pool.settings.bulk_commit_timeout_s):
             if not VALIDATORS[PutBlobHeader](header):
                 raise BulkFailed(Status.REFUSED, str(wrong("PutBlobHeader", tuple(header))))
-            self._unsent.append(message(self._id, Kind.COMMIT, header, self._version))
+            self._unsent.append(message(self._id, BulkMessageKind.COMMIT, header, self._version))
             await self._send_unsent()
             while True:
                 data = await receive(self._transport, _RECEIVE_BYTES)
@@ -370,7 +379,7 @@ class BulkWrite(_Transfer):
             return None
         if len(payloads) > 1 or self._answers.held_bytes:
             raise ProtocolError("more than one answer to a write")
-        written: Written = self._read_message(payloads[0], (Kind.WRITTEN,))[1]
+        written: Written = self._read_message(payloads[0], (BulkMessageKind.WRITTEN,))[1]
         return written
 
 
@@ -390,9 +399,9 @@ class BulkRead(_Transfer):
     async def begin(self, request: OpenRead) -> Status:
         """Ask for it: FOUND, or why not, and then the transfer is over. Called by open_read. Raises BulkFailed."""
         with self._guard(self._pool.settings.bulk_stall_s):
-            await send_all(self._transport, message(self._id, Kind.READ, request, self._version))
+            await send_all(self._transport, message(self._id, BulkMessageKind.READ, request, self._version))
             payload = await self._next(is_data=False)
-            found: Found = self._read_message(payload, (Kind.OPENED,))[1]
+            found: Found = self._read_message(payload, (BulkMessageKind.OPENED,))[1]
             self._request = request
             if found.status == Status.FOUND:
                 if found.entry is None:
@@ -460,13 +469,13 @@ class BulkRead(_Transfer):
         if got_data and not is_data:
             raise ProtocolError("object data where a message was expected")
         if is_data and not got_data:
-            end: TransferEnd = self._read_message(payload, (Kind.END,))[1]
+            end: TransferEnd = self._read_message(payload, (BulkMessageKind.END,))[1]
             raise BulkFailed(end.status, end.detail)
         return payload
 
     async def _take_end(self) -> None:
         """After the last byte the server says that it was the last."""
-        end: TransferEnd = self._read_message(await self._next(is_data=False), (Kind.END,))[1]
+        end: TransferEnd = self._read_message(await self._next(is_data=False), (BulkMessageKind.END,))[1]
         if end.status != Status.FOUND:
             raise BulkFailed(end.status, end.detail)
 

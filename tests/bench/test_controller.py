@@ -8,7 +8,7 @@ import pytest
 
 from bench.controller.__main__ import ROWS, main
 from bench.controller.hosts import STATE_FILE
-from bench.controller.site import Site
+from bench.controller.site import SimulatedHosts
 from tests.support.sizes import full_size_only
 
 
@@ -25,7 +25,7 @@ def test_a_small_cloud_is_filled_and_measured(tmp_path: Path, capsys: pytest.Cap
     """The copies of the first server run on all hosts, each with a port and with disks in three zones."""
     main(["--hosts", "4", "--servers", "8", "--seconds", "0.5", "--rows", "idle", "--folder", str(tmp_path)])
     assert "| the controller without requests |" in capsys.readouterr().out
-    site = Site.load(tmp_path / "4-hosts-8-servers" / "data" / STATE_FILE)
+    site = SimulatedHosts.load(tmp_path / "4-hosts-8-servers" / "data" / STATE_FILE)
     zones = {host.sr: host.zone for host in site.hosts}
     assert [len(host.running) for host in site.hosts] == [2] * 4
     vms = [vm for host in site.hosts for vm in host.vms.values()]

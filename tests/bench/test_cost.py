@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bench.cost import meters, tables
-from bench.cost.meters import C_CALLS, CPU, PYTHON_CALLS, SYNCS, SYSTEM_CALLS, Key, ProfiledRingstead, Work
+from bench.cost.meters import C_CALLS, CPU, PYTHON_CALLS, SYNCS, SYSTEM_CALLS, Key, Operation, ProfiledRingstead
 from bench.systems.base import SystemFailed
 from tests.support.sizes import full_size_only
 
@@ -35,7 +35,7 @@ while True:
     else:
         break
 """
-Service = tuple[dict[int, str], Work]
+Service = tuple[dict[int, str], Operation]
 
 
 @pytest.fixture

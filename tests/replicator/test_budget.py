@@ -9,7 +9,7 @@ import trio
 
 from proxy.store.replicas.repair_limit import limit_repair
 from replicator.budget import MIXED_SHARE, RepairBudget
-from replicator.daemons.rebuilder import RebuilderSettings, Work
+from replicator.daemons.rebuilder import RebuilderSettings, RebuildMeter
 from replicator.pace import Speedometer
 from replicator.throttle import Throttle
 from ring.moves import MoveOrders
@@ -42,7 +42,7 @@ class OneNode:
 
 async def shares(node: OneNode, cores: float, slowed_to: float, work_s_per_s: float = 1.0) -> tuple[float, float]:
     """The part of the time that repair works, and the part of their rate that clients keep, once both are steady."""
-    work = Work(RebuilderSettings(work_s_per_s=work_s_per_s), RepairBudget(node, shared_us=now_us))
+    work = RebuildMeter(RebuilderSettings(work_s_per_s=work_s_per_s), RepairBudget(node, shared_us=now_us))
     cpu_s, worked_s, working = 0.0, 0.0, False
 
     async def repair() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from storage_node.device.device import Device, DeviceWrite, PutBlob
 from storage_node.device.reads.reader import LocalReader
-from storage_node.device.upkeep.work import Progress, Work
+from storage_node.device.upkeep.work import Progress, UpkeepJob
 from storage_node.wire.operations import (
     Found,
     FoundCatalog,
@@ -45,7 +45,7 @@ class Pair:
         self.path = self._directory / "device"
         self.model = Model()
         self.clock = StillClock()
-        self.work: Work | None = None
+        self.work: UpkeepJob | None = None
         Device.create(self.path, "model")
         self.device = open_device(self.path, now=self.clock)
         self.reader = LocalReader(self.path, settings=SMALL, now_ms=self.clock)

@@ -63,7 +63,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_certainly
-from proxy.store.sites.changes import Kind
+from proxy.store.sites.changes import ChangeKind
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import etag_of_parts, parts_container
 from proxy.store.version_names import NULL, stored_name
@@ -196,7 +196,7 @@ class Completion:
         if found.entry is None or found.entry.timestamp != info.timestamp or found.undecided:
             raise _NotOnMajority("the completed object does not have enough replicas yet; retry")
         await self._store.list_again(stored.key)
-        await self._store.changes.add(target, info, Kind.CREATED)
+        await self._store.changes.add(target, info, ChangeKind.CREATED)
 
     async def _checksum(
         self, call: Call, upload: Upload, named: Sequence[NamedPart], parts: Sequence[Part]

@@ -40,7 +40,7 @@ TRANSFERS_AT_ONCE: Final = 8
 log = structlog.get_logger("ringstead.rebuilder")
 
 
-class Work(Meter, Protocol):
+class RepairMeter(Meter, Protocol):
     """The daemon's side of a visit."""
 
     async def step(self) -> bool:
@@ -184,7 +184,7 @@ class GroupRepair:
 
     # ------------------------------------------------------------------------------------------------------------ visit
 
-    async def visit(self, group: int, redundancy_max: int | None, work: Work) -> GroupReport | None:
+    async def visit(self, group: int, redundancy_max: int | None, work: RepairMeter) -> GroupReport | None:
         """Repair the group's bodies with at most this redundancy, and report on the rest. None: a device fell silent."""
         report, spans = GroupReport(), [Span.of_group(group)]
         try:
@@ -201,7 +201,12 @@ class GroupRepair:
         return report
 
     async def _maintain_all(
-        self, bodies: list[list[Fragment]], listed_s: float, redundancy_max: int | None, work: Work, report: GroupReport
+        self,
+        bodies: list[list[Fragment]],
+        listed_s: float,
+        redundancy_max: int | None,
+        work: RepairMeter,
+        report: GroupReport,
     ) -> bool:
         """Several bodies at once; whether all devices still answer."""
         queue, answering = iter(bodies), True
@@ -226,7 +231,7 @@ class GroupRepair:
         fragments: Sequence[Fragment],
         listed_s: float,
         redundancy_max: int | None,
-        work: Work,
+        work: RepairMeter,
         report: GroupReport,
     ) -> None:
         plan = self._plan(fragments[0].body, _copies(fragments))
@@ -257,7 +262,7 @@ class GroupRepair:
             report.redundancy = plan.redundancy
 
     async def _is_needed(
-        self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport
+        self, fragments: Sequence[Fragment], plan: RepairPlan, work: RepairMeter, report: GroupReport
     ) -> bool:
         """Free the body if it is unused. In doubt a readable body is needed, and an unreadable one raises no alarm."""
         outcome = await self._freeing.free_if_unused(fragments, postpone=not await work.step())
@@ -265,7 +270,9 @@ class GroupRepair:
         report.moving |= outcome == "unknown" and plan.redundancy < 0 and plan.stranded
         return outcome == "named" or (outcome == "unknown" and plan.redundancy >= 0)
 
-    async def _repair(self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport) -> None:
+    async def _repair(
+        self, fragments: Sequence[Fragment], plan: RepairPlan, work: RepairMeter, report: GroupReport
+    ) -> None:
         try:
             await carry_out(self._cluster, plan, fragments, work)
         except Unavailable as error:

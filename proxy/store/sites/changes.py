@@ -41,7 +41,7 @@ Stamps: TypeAlias = tuple[int, int]
 """The two timestamps of an entry."""
 
 
-class Kind(IntEnum):
+class ChangeKind(IntEnum):
     """What happened. The values are stored."""
 
     CREATED = 0
@@ -96,7 +96,7 @@ class ChangeLog:
         self,
         stored: ObjectName,
         info: ObjectInfo,
-        kind: Kind,
+        kind: ChangeKind,
         begun: Begun = _NONE,
         *,
         on_handoffs: Stamps | None = None,
@@ -115,7 +115,7 @@ class ChangeLog:
         self,
         stored: ObjectName,
         info: ObjectInfo,
-        kind: Kind,
+        kind: ChangeKind,
         begun: Begun = _NONE,
         *,
         on_handoffs: Stamps | None = None,

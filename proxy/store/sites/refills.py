@@ -20,7 +20,7 @@ from proxy.store.bucket_settings.settings import ContainerSettings
 from proxy.store.imported import deleted_at
 from proxy.store.listings.containers import Containers
 from proxy.store.names import ObjectName
-from proxy.store.sites.changes import Kind
+from proxy.store.sites.changes import ChangeKind
 from proxy.store.sites.ledger import Ledger, failure_in
 from storage_node.timestamp import microseconds
 
@@ -47,7 +47,7 @@ async def _is_deleting(ledger: Ledger, key: bytes, written: int, deleted: int) -
     if deleted and oldest and microseconds(oldest[0].timestamp) < microseconds(deleted) + _QUEUED_WITHIN_US:
         return True
     failure = await ledger.failures.get(key)
-    if failure and any((one.kind, one.written) == (Kind.DELETED, written) for one in failure_in(failure).changes):
+    if failure and any((one.kind, one.written) == (ChangeKind.DELETED, written) for one in failure_in(failure).changes):
         return True
     copies = [await ledger.copy_of(key, version) for version in (written, 0)]
     return any(copy and copy.written == written and (copy.deleted or deleted) for copy in copies)

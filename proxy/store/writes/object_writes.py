@@ -80,7 +80,7 @@ from proxy.store.replicas.newest import find_before_lock
 from proxy.store.replicas.quorum import Confirm, WriteResult
 from proxy.store.replicas.upload import Upload
 from proxy.store.replicas.write_back import NotReplicated
-from proxy.store.sites.changes import ChangeLog, Kind
+from proxy.store.sites.changes import ChangeKind, ChangeLog
 from proxy.store.storage_classes.conversion_queue import ConversionQueue
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, null_row, own_name, stored_name, version_id
@@ -309,7 +309,7 @@ class Writes:
         else:
             row = entry.timestamp, entry.meta_timestamp, updated.size_bytes, payload_of(updated)
             degraded = await self._late_rows.write(stored, *row)
-        await self.changes.add(target, updated, Kind.UPDATED)
+        await self.changes.add(target, updated, ChangeKind.UPDATED)
         return replace(updated, consistency=DEGRADED) if degraded else updated
 
     async def copy_object(
@@ -386,7 +386,7 @@ class Writes:
         degraded |= await self._versions.after_plain_deletion(target)
         await self._leftover_segments.after(target.key, noted, result)
         on_handoffs = (result.tombstone, 0) if result.degraded else None
-        await self.changes.add(target, info, Kind.DELETED, on_handoffs=on_handoffs)
+        await self.changes.add(target, info, ChangeKind.DELETED, on_handoffs=on_handoffs)
         return replace(info, consistency=DEGRADED) if degraded else info
 
     async def delete_container(self, account: str, container: bytes, confirm: Confirm | None = None) -> None:
@@ -413,7 +413,7 @@ class Writes:
         await self._leftover_segments.after(stored.key, noted, result)
         info = replace(object_info(entry), version=version_id(stored))
         on_handoffs = (timestamp, 0) if result.degraded else None
-        await self.changes.add(target, info, Kind.CREATED, on_handoffs=on_handoffs)
+        await self.changes.add(target, info, ChangeKind.CREATED, on_handoffs=on_handoffs)
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
 
     async def _delete_version(
@@ -457,7 +457,7 @@ class Writes:
         degraded = await self._versions.unlist(stored, timestamp, found.entry.timestamp)
         await self._leftover_segments.after(stored.key, noted, result)
         on_handoffs = (timestamp, 0) if result.degraded else None
-        await self.changes.add(target, info, Kind.DELETED, on_handoffs=on_handoffs)
+        await self.changes.add(target, info, ChangeKind.DELETED, on_handoffs=on_handoffs)
         if confirm is not None:  # again: the tombstone may have been under way for long
             await confirm()
         return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
@@ -477,7 +477,7 @@ class Writes:
             degraded |= await self._versions.unlist(stored, info.timestamp + 1, info.timestamp)
         else:
             degraded |= await self._late_rows.write(stored, info.timestamp + 1, 0, 0, b"", deleted=True)
-        await self.changes.add(own_name(stored), info, Kind.DELETED)
+        await self.changes.add(own_name(stored), info, ChangeKind.DELETED)
         return replace(info, consistency=DEGRADED) if degraded else info
 
     async def announce_end(self, target: ObjectName, due_s: int | None) -> None:
@@ -608,7 +608,7 @@ class Writes:
         try:
             kept = await self._containers.versioning(target)
             info = object_info(entry, version_id=version_id(target) if kept else "")
-            queued = self.changes.begin(target, info, Kind.CREATED, on_handoffs=on_handoffs)
+            queued = self.changes.begin(target, info, ChangeKind.CREATED, on_handoffs=on_handoffs)
             if queued:  # its row leaves in the next turn; with the listing's rows it then shares one sync
                 await trio.lowlevel.cancel_shielded_checkpoint()
             if kept:
@@ -640,7 +640,7 @@ class Writes:
             raise
         if noted is not None or result.replaced_manifest is not None:
             await self._leftover_segments.after(target.key, noted, result)
-        await self.changes.add(target, info, Kind.CREATED, queued, on_handoffs=on_handoffs)
+        await self.changes.add(target, info, ChangeKind.CREATED, queued, on_handoffs=on_handoffs)
         degraded = row_degraded or result.degraded
         if not degraded and manifest is None:
             return info

@@ -40,7 +40,7 @@ from proxy.store.replicas.locking import Hold, hold_object
 from proxy.store.replicas.newest import Version, find_decided
 from proxy.store.replicas.quorum import Confirm, WriteResult, shortage
 from proxy.store.replicas.upload import Upload
-from proxy.store.sites.changes import ChangeLog, Kind
+from proxy.store.sites.changes import ChangeKind, ChangeLog
 from proxy.store.streams import StreamBody
 from proxy.store.version_names import version_id
 from proxy.store.writes.written_metadata import with_storage
@@ -134,7 +134,7 @@ class Transitions:
             done = Converted(True, await self._copy(order, found, info))
         if info.storage.storage_class != order.storage.storage_class:
             await self._relist(order.stored)
-        await self._changes.add(order.stored, replace(info, version=version_id(order.stored)), Kind.UPDATED)
+        await self._changes.add(order.stored, replace(info, version=version_id(order.stored)), ChangeKind.UPDATED)
         return done._replace(changed=True)
 
     async def _convert_parts(self, order: _Order, found: Version, info: ObjectInfo) -> Converted:

@@ -50,7 +50,7 @@ class Found(Generic[R]):
 
 
 @dataclass(frozen=True)
-class Kind(Generic[R]):
+class BalancerResource(Generic[R]):
     """`noun` names an item's envelope and its path parameter."""
 
     noun: str
@@ -106,11 +106,13 @@ def _parents(found: Found[Any], item: Json) -> Json:
     }
 
 
-BALANCERS: Final[Kind[BalancerRecord]] = Kind("loadbalancer", "Load Balancer", lambda c: [c.record], views.balancer)
-LISTENERS: Final = Kind("listener", "Listener", lambda c: c.listeners, views.listener)
-POOLS: Final = Kind("pool", "Pool", lambda c: c.pools, views.pool)
-MEMBERS: Final = Kind("member", "Member", lambda c: c.members, views.member)
-MONITORS: Final = Kind("healthmonitor", "Health Monitor", lambda c: c.monitors, views.monitor)
+BALANCERS: Final[BalancerResource[BalancerRecord]] = BalancerResource(
+    "loadbalancer", "Load Balancer", lambda c: [c.record], views.balancer
+)
+LISTENERS: Final = BalancerResource("listener", "Listener", lambda c: c.listeners, views.listener)
+POOLS: Final = BalancerResource("pool", "Pool", lambda c: c.pools, views.pool)
+MEMBERS: Final = BalancerResource("member", "Member", lambda c: c.members, views.member)
+MONITORS: Final = BalancerResource("healthmonitor", "Health Monitor", lambda c: c.monitors, views.monitor)
 BALANCERS.add_routes("/loadbalancers")
 LISTENERS.add_routes("/listeners")
 POOLS.add_routes("/pools")

@@ -49,7 +49,7 @@ _STATES: Final = {
 }
 
 
-class Work(NamedTuple):
+class NovaTaskNames(NamedTuple):
     """Nova's words for a kind of task: in the list of actions, as task state, and as status if that changes meanwhile."""
 
     action: str
@@ -58,33 +58,33 @@ class Work(NamedTuple):
 
 
 WORK: Final = {
-    "build": Work("create", "spawning"),
-    "delete": Work("delete", "deleting"),
-    "migrate": Work("live-migration", "migrating", "MIGRATING"),
-    "evacuate": Work("evacuate", "rebuilding", "REBUILD"),
-    "failover": Work("evacuate", "rebuilding", "REBUILD"),
-    "resize": Work("resize", "resize_migrating", "RESIZE"),
-    "rebuild": Work("rebuild", "rebuilding", "REBUILD"),
-    "unshelve": Work("unshelve", "unshelving"),
-    "rescue": Work("rescue", "rescuing"),
-    "unrescue": Work("unrescue", "unrescuing", "RESCUE"),
-    "capture": Work("createImage", "image_uploading"),
-    "backup": Work("createBackup", "image_backup"),
-    "restart": Work("start", "powering-on"),
-    "nic-add": Work("attach_interface"),
-    "nic-remove": Work("detach_interface"),
-    PowerAction.START.name: Work("start", "powering-on"),
-    PowerAction.SHUT_DOWN.name: Work("stop", "powering-off"),
-    PowerAction.CUT.name: Work("stop", "powering-off"),
-    PowerAction.REBOOT.name: Work("reboot", "rebooting", "REBOOT"),
-    PowerAction.RESET.name: Work("reboot", "rebooting_hard", "HARD_REBOOT"),
-    PowerAction.PAUSE.name: Work("pause", "pausing"),
-    PowerAction.UNPAUSE.name: Work("unpause", "unpausing"),
-    PowerAction.SUSPEND.name: Work("suspend", "suspending"),
-    PowerAction.RESUME.name: Work("resume", "resuming"),
+    "build": NovaTaskNames("create", "spawning"),
+    "delete": NovaTaskNames("delete", "deleting"),
+    "migrate": NovaTaskNames("live-migration", "migrating", "MIGRATING"),
+    "evacuate": NovaTaskNames("evacuate", "rebuilding", "REBUILD"),
+    "failover": NovaTaskNames("evacuate", "rebuilding", "REBUILD"),
+    "resize": NovaTaskNames("resize", "resize_migrating", "RESIZE"),
+    "rebuild": NovaTaskNames("rebuild", "rebuilding", "REBUILD"),
+    "unshelve": NovaTaskNames("unshelve", "unshelving"),
+    "rescue": NovaTaskNames("rescue", "rescuing"),
+    "unrescue": NovaTaskNames("unrescue", "unrescuing", "RESCUE"),
+    "capture": NovaTaskNames("createImage", "image_uploading"),
+    "backup": NovaTaskNames("createBackup", "image_backup"),
+    "restart": NovaTaskNames("start", "powering-on"),
+    "nic-add": NovaTaskNames("attach_interface"),
+    "nic-remove": NovaTaskNames("detach_interface"),
+    PowerAction.START.name: NovaTaskNames("start", "powering-on"),
+    PowerAction.SHUT_DOWN.name: NovaTaskNames("stop", "powering-off"),
+    PowerAction.CUT.name: NovaTaskNames("stop", "powering-off"),
+    PowerAction.REBOOT.name: NovaTaskNames("reboot", "rebooting", "REBOOT"),
+    PowerAction.RESET.name: NovaTaskNames("reboot", "rebooting_hard", "HARD_REBOOT"),
+    PowerAction.PAUSE.name: NovaTaskNames("pause", "pausing"),
+    PowerAction.UNPAUSE.name: NovaTaskNames("unpause", "unpausing"),
+    PowerAction.SUSPEND.name: NovaTaskNames("suspend", "suspending"),
+    PowerAction.RESUME.name: NovaTaskNames("resume", "resuming"),
 }
 _NO_TEXT: Final = Fragment(b"")
-_NO_WORK: Final = Work("")
+_NO_WORK: Final = NovaTaskNames("")
 _SETTLED: Final = (ServerState.ACTIVE, ServerState.STOPPED)
 
 

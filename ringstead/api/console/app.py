@@ -10,7 +10,7 @@ from starlette.routing import BaseRoute, Route
 from ringstead.api.console.cloud.screens import screen_routes
 from ringstead.api.console.databases.parts import mark_parts
 from ringstead.api.console.frame.routes import Routes
-from ringstead.api.console.frame.site import Site
+from ringstead.api.console.frame.site import ConsoleApp
 from ringstead.api.console.frame.view import ROOT, url
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.discovery import routes_beside
@@ -25,5 +25,5 @@ def console_routes(backend: Backend) -> list[BaseRoute]:
         Route("/", home, methods=["GET"]),
         Route(ROOT, home, methods=["GET"]),
         *screen_routes(backend),
-        Route(ROOT + "/{rest:path}", Site(backend, ROUTES, mark_parts)),
+        Route(ROOT + "/{rest:path}", ConsoleApp(backend, ROUTES, mark_parts)),
     ]

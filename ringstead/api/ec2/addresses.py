@@ -11,7 +11,7 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.instances import INSTANCES
 from ringstead.api.ec2.interfaces import INTERFACES, association_id
 from ringstead.api.ec2.protocol import Actions
-from ringstead.api.ec2.resources import Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
+from ringstead.api.ec2.resources import Ec2Resource, as_words, ec2_id, from_words, tag_set, wanted_tags
 from scheduler.answers.networks import FloatingIpDetails
 from scheduler.networks.operations.notes import Notes
 from scheduler.records.network.networks import FloatingIpRecord
@@ -50,9 +50,9 @@ _FILTERS: Final = {
     "private-ip-address": "privateIpAddress",
     "public-ip": "publicIp",
 }
-ADDRESSES: Final = Kind("InvalidAllocationID.NotFound", "allocationId", _FILTERS, _load)
-_BY_ASSOCIATION: Final = Kind("InvalidAssociationID.NotFound", "associationId", _FILTERS, _load)
-_BY_ADDRESS: Final = Kind("InvalidAddress.NotFound", "publicIp", _FILTERS, _load)
+ADDRESSES: Final = Ec2Resource("InvalidAllocationID.NotFound", "allocationId", _FILTERS, _load)
+_BY_ASSOCIATION: Final = Ec2Resource("InvalidAssociationID.NotFound", "associationId", _FILTERS, _load)
+_BY_ADDRESS: Final = Ec2Resource("InvalidAddress.NotFound", "publicIp", _FILTERS, _load)
 
 
 async def _named(call: Call, given: Fields) -> FloatingIpRecord:

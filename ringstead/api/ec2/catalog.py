@@ -12,7 +12,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
-from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
+from ringstead.api.ec2.resources import LISTING, Ec2Resource, ec2_id, from_words, tag_set
 from scheduler.answers.networks import NetworkDetails
 from scheduler.drivers.traits import Traits
 from scheduler.errors import ServiceError
@@ -180,12 +180,12 @@ _SUBNET_FILTERS: Final = {
     **dict.fromkeys(("default-for-az", "defaultForAz"), "defaultForAz"),
     "subnet-id": "subnetId",
 }
-REGIONS: Final = Kind("InvalidParameterValue", "regionName", {"region-name": "regionName"}, _regions)
-ZONES: Final = Kind("InvalidParameterValue", "zoneName", {"state": "zoneState", "zone-name": "zoneName"}, _zones)
-TYPES: Final = Kind("InvalidInstanceType", "instanceType", {"instance-type": "instanceType"}, _types)
-IMAGES: Final = Kind("InvalidAMIID.NotFound", "imageId", _IMAGE_FILTERS, _images)
-VPCS: Final = Kind("InvalidVpcID.NotFound", "vpcId", _VPC_FILTERS, _vpcs)
-SUBNETS: Final = Kind("InvalidSubnetID.NotFound", "subnetId", _SUBNET_FILTERS, _subnets)
+REGIONS: Final = Ec2Resource("InvalidParameterValue", "regionName", {"region-name": "regionName"}, _regions)
+ZONES: Final = Ec2Resource("InvalidParameterValue", "zoneName", {"state": "zoneState", "zone-name": "zoneName"}, _zones)
+TYPES: Final = Ec2Resource("InvalidInstanceType", "instanceType", {"instance-type": "instanceType"}, _types)
+IMAGES: Final = Ec2Resource("InvalidAMIID.NotFound", "imageId", _IMAGE_FILTERS, _images)
+VPCS: Final = Ec2Resource("InvalidVpcID.NotFound", "vpcId", _VPC_FILTERS, _vpcs)
+SUBNETS: Final = Ec2Resource("InvalidSubnetID.NotFound", "subnetId", _SUBNET_FILTERS, _subnets)
 
 
 @actions.add("DescribeRegions", Rule.READER, "Filter RegionName AllRegions")

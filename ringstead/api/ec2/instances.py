@@ -18,7 +18,7 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2 import interfaces
 from ringstead.api.ec2.catalog import image_tags, platform
 from ringstead.api.ec2.protocol import DONE, Actions, refuse_changes
-from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Kind, ec2_id, page, tag_set, wanted_tags
+from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Ec2Resource, ec2_id, page, tag_set, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.volume.volumes import device_path
 from scheduler.answers.servers import ServerDetails
@@ -169,8 +169,8 @@ def root_attachment(server: ServerSummary) -> Json:
     return {"volumeId": ec2_id("vol", server.record.disk_id), "status": "attached", "deleteOnTermination": True}
 
 
-INSTANCES: Final = Kind("InvalidInstanceID.NotFound", "instanceId", _FILTERS, _load)
-_RECENT: Final = Kind(INSTANCES.missing, INSTANCES.key, _FILTERS, _load_with_terminated)
+INSTANCES: Final = Ec2Resource("InvalidInstanceID.NotFound", "instanceId", _FILTERS, _load)
+_RECENT: Final = Ec2Resource(INSTANCES.missing, INSTANCES.key, _FILTERS, _load_with_terminated)
 
 
 def reservation(call: Call, views: list[Json]) -> Json:

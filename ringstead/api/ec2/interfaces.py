@@ -10,7 +10,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions, refuse_changes
-from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
+from ringstead.api.ec2.resources import LISTING, Ec2Resource, ec2_id, from_words, tag_set
 from ringstead.api.ec2.security_groups import GROUPS
 from scheduler.answers.networks import PortDetails
 from scheduler.records.network.networks import FloatingIpRecord
@@ -89,7 +89,9 @@ FILTERS: Final = {
 }
 """Those that instances have too."""
 _OWN_FILTERS: Final = {"attachment.instance-id": "attachment.instanceId", "interface-type": "interfaceType"}
-INTERFACES: Final = Kind("InvalidNetworkInterfaceID.NotFound", "networkInterfaceId", FILTERS | _OWN_FILTERS, _load)
+INTERFACES: Final = Ec2Resource(
+    "InvalidNetworkInterfaceID.NotFound", "networkInterfaceId", FILTERS | _OWN_FILTERS, _load
+)
 
 
 @actions.add("DescribeNetworkInterfaces", Rule.READER, f"{LISTING} NetworkInterfaceId")

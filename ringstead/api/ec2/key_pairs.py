@@ -9,7 +9,7 @@ from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
-from ringstead.api.ec2.resources import Kind, ec2_id, tag_set, wanted_tags
+from ringstead.api.ec2.resources import Ec2Resource, ec2_id, tag_set, wanted_tags
 from scheduler.first_boot.keys import generate, public_keys
 from scheduler.parsing.parser_pool import run_parser
 from scheduler.records.compute.first_boot import KeyPairRecord
@@ -49,7 +49,7 @@ _FILTERS: Final = {
     "key-pair-id": "keyPairId",
     "key-type": "keyType",
 }
-KEY_PAIRS: Final = Kind("InvalidKeyPair.NotFound", "keyPairId", _FILTERS, _load)
+KEY_PAIRS: Final = Ec2Resource("InvalidKeyPair.NotFound", "keyPairId", _FILTERS, _load)
 
 
 @actions.add("DescribeKeyPairs", Rule.READER, "Filter KeyName KeyPairId IncludePublicKey")

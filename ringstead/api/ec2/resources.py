@@ -30,7 +30,7 @@ _TAG_FILTERS: Final = {"tag-key": "tagSet.key", "tag-value": "tagSet.value"}
 
 
 @dataclass(frozen=True)
-class Kind(Generic[R]):
+class Ec2Resource(Generic[R]):
     """One kind of resource.
 
     missing   the error code for one that does not exist

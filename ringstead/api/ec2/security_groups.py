@@ -12,7 +12,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.catalog import VPCS
 from ringstead.api.ec2.protocol import DONE, Actions
-from ringstead.api.ec2.resources import LISTING, Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
+from ringstead.api.ec2.resources import LISTING, Ec2Resource, as_words, ec2_id, from_words, tag_set, wanted_tags
 from scheduler.answers.networks import SecurityGroupDetails
 from scheduler.networks.operations.notes import Notes
 from scheduler.networks.rules import ALL_PORTS, NewRule, has_ports, is_icmp, meaning, new_rule, protocol_number
@@ -137,8 +137,8 @@ _FILTERS: Final = {
     **{f"egress.ip-permission.{name}": f"ipPermissionsEgress.{path}" for name, path in _PERMISSION_FILTERS.items()},
 }
 _RULE_FILTERS: Final = {"group-id": "groupId", "security-group-rule-id": "securityGroupRuleId"}
-GROUPS: Final = Kind("InvalidGroup.NotFound", "groupId", _FILTERS, _load)
-RULES: Final = Kind("InvalidSecurityGroupRuleId.NotFound", "securityGroupRuleId", _RULE_FILTERS, _load_rules)
+GROUPS: Final = Ec2Resource("InvalidGroup.NotFound", "groupId", _FILTERS, _load)
+RULES: Final = Ec2Resource("InvalidSecurityGroupRuleId.NotFound", "securityGroupRuleId", _RULE_FILTERS, _load_rules)
 
 
 @actions.add("DescribeSecurityGroups", Rule.READER, f"{LISTING} GroupId GroupName")

@@ -18,7 +18,7 @@ from ringstead.api.ec2.instances import INSTANCES
 from ringstead.api.ec2.interfaces import INTERFACES
 from ringstead.api.ec2.key_pairs import KEY_PAIRS
 from ringstead.api.ec2.protocol import Actions
-from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Kind, as_words, for_root_disk, named_tags, page
+from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Ec2Resource, as_words, for_root_disk, named_tags, page
 from ringstead.api.ec2.security_groups import GROUPS, RULES
 from ringstead.api.ec2.volumes import SNAPSHOTS, VOLUMES
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata
@@ -45,7 +45,7 @@ class _Tagged(NamedTuple):
     """`change` makes the operation from what the kind loads, the project and the change."""
 
     type: str
-    kind: Kind[Any]
+    kind: Ec2Resource[Any]
     change: Callable[[Any, str, Labels], Request[Any]]
 
 

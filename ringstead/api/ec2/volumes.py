@@ -11,7 +11,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.instances import INSTANCES, attachment, device_name, root_attachment, shows_root_disk
 from ringstead.api.ec2.protocol import Actions
-from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Kind, ec2_id, repeatable_id, tag_set, wanted_tags
+from ringstead.api.ec2.resources import LISTING, ROOT_TAG, Ec2Resource, ec2_id, repeatable_id, tag_set, wanted_tags
 from ringstead.api.volume.storage import find_type, stored_type
 from scheduler.answers.storage import VolumeDetails
 from scheduler.drivers.replication import RING
@@ -124,8 +124,8 @@ _FILTERS: Final = {
     "size": "size",
     "volume-type": "volumeType",
 }
-VOLUMES: Final = Kind("InvalidVolume.NotFound", "volumeId", _FILTERS, _load)
-SNAPSHOTS: Final = Kind("InvalidSnapshot.NotFound", "snapshotId", _SHARED_FILTERS, _load_snapshots)
+VOLUMES: Final = Ec2Resource("InvalidVolume.NotFound", "volumeId", _FILTERS, _load)
+SNAPSHOTS: Final = Ec2Resource("InvalidSnapshot.NotFound", "snapshotId", _SHARED_FILTERS, _load_snapshots)
 
 
 @actions.add("DescribeVolumes", Rule.READER, f"{LISTING} VolumeId")

@@ -13,7 +13,7 @@ from ringstead.commands.cloud.printing import table
 from ringstead.commands.output import count_text, safe_text
 from ringstead.commands.restore import servers
 from ringstead.commands.restore.run import Run
-from ringstead.commands.restore.servers import Backups, Candidate, Work
+from ringstead.commands.restore.servers import Backups, Candidate, RestoreSteps
 from ringstead.control_data.bucket_records import LostBucket
 from scheduler.backups.losses import Loss, Losses
 from scheduler.requests.backups import CheckForLosses, ListBackups
@@ -130,7 +130,7 @@ def _offer(run: Run, controller: Controller, cloud: LostCloud) -> bool:
         run.left.append(f"Restore {counts} from backups: run this command again" + " without --dry-run" * run.dry_run)
         return False
 
-    def work(loss: Loss) -> Work:
+    def work(loss: Loss) -> RestoreSteps:
         if loss.kind == "database":
             return servers.restore_database(controller, loss)
         return servers.restore_in_place(controller, loss, cloud.backups)

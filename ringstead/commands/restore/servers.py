@@ -28,7 +28,7 @@ from scheduler.requests.tasks import WaitForTask
 from scheduler.tasks.holds import is_held
 
 RESTORES_MAX: Final = 4
-Work = Generator[int, None, None]
+RestoreSteps = Generator[int, None, None]
 """Does one restore. It yields the number of each task that it has to wait for, and raises RingsteadError."""
 
 
@@ -73,7 +73,7 @@ class Backups:
         self._by_id.pop(backup.record.id, None)
 
 
-def restore_in_place(controller: Controller, loss: Loss, backups: Backups) -> Work:
+def restore_in_place(controller: Controller, loss: Loss, backups: Backups) -> RestoreSteps:
     """Fetch the backups of a server or volume, and restore it. If one is corrupt, the one before it is used."""
     failure = None
     while not loss.task_id and (remote := next((each for each in backups.of(loss).values() if each.place), None)):
@@ -101,7 +101,7 @@ def restored_id(loss: Loss) -> str:
     return str(uuid.uuid5(uuid.NAMESPACE_URL, f"restored:{loss.id}"))
 
 
-def restore_database(controller: Controller, loss: Loss) -> Work:
+def restore_database(controller: Controller, loss: Loss) -> RestoreSteps:
     """Begin a new instance from a lost one's repository. The controller goes on by itself."""
     controller.send(CreateDatabase(restored_name(loss), loss.project, source=loss.id, id=restored_id(loss)))
     yield from ()
@@ -111,12 +111,14 @@ class TaskFailed(RingsteadError):
     """A task has failed, or needs the operator. It is thrown into the work that waits for it."""
 
 
-def work_off(controller: Controller, works: Sequence[tuple[Loss, Work]], ended: Callable[[Loss, str], None]) -> None:
+def work_off(
+    controller: Controller, works: Sequence[tuple[Loss, RestoreSteps]], ended: Callable[[Loss, str], None]
+) -> None:
     """Run the restores, and report each end with its error, if any. Raises ClusterDown."""
     waiting, progress = deque(works), Progress()
-    running: deque[tuple[Loss, Work, int]] = deque()
+    running: deque[tuple[Loss, RestoreSteps, int]] = deque()
 
-    def advance(loss: Loss, work: Work, failure: str) -> None:
+    def advance(loss: Loss, work: RestoreSteps, failure: str) -> None:
         try:
             running.append((loss, work, work.throw(TaskFailed(failure)) if failure else next(work)))
             return

@@ -26,7 +26,7 @@ from ring.builder.measure import balances, device_counts
 from ring.builder.topology_file import Design
 from ring.device_classes import class_text, weight_of, with_class, with_weight
 from ring.ring import NO_DEVICE
-from ring.topology import Device, Kind, Topology
+from ring.topology import Device, DeviceKind, Topology
 from ringstead.commands.options import DEVICE_CLASS, bodies_only_option
 from ringstead.commands.ring.devices import (
     ask,
@@ -70,7 +70,7 @@ def add(
     The form is [rREGION]zZONE-IP:PORT[RREPLICATION_IP:PORT]/NAME[_NOTE] WEIGHT.
     """
     refuse_options(devices)
-    kind: Kind = options.get("kind") or "disk"
+    kind: DeviceKind = options.get("kind") or "disk"
     meta = dict(_entry(entry) for entry in entries)
 
     def described(device: Device) -> Device:
@@ -111,7 +111,7 @@ def _entry(text: str) -> tuple[str, str]:
     return key, value
 
 
-def _device_of_options(options: dict[str, Any], device_id: int, kind: Kind) -> Device:
+def _device_of_options(options: dict[str, Any], device_id: int, kind: DeviceKind) -> Device:
     for name in ("zone", "ip", "port", "device", "weight"):
         if options[name] is None:
             raise RingCommandError(

@@ -17,7 +17,7 @@ from ring.builder.memory import Memory
 from ring.builder.part_power import cancel_increase, finish_increase, increase, prepare_increase
 from ring.builder.rebalance import make_plan, merged_devices, rebalance
 from ring.builder.topology_file import Design, Settings, with_settings
-from ring.topology import KINDS, Kind, Topology
+from ring.topology import KINDS, DeviceKind, Topology
 from ringstead.commands.options import DATA_VARIABLE
 from ringstead.commands.output import count_text
 from ringstead.commands.ring import device_commands, plan_commands, report_commands, swift_commands
@@ -103,7 +103,7 @@ def create(
     min_part_hours: int,
     seed: int | None,
     overload: float,
-    kind: Kind,
+    kind: DeviceKind,
 ) -> None:
     """Create a ring. It has 2^PART_POWER partitions with REPLICAS replicas each.
 

@@ -1,4 +1,4 @@
-"""The cluster around the controller, as machines need it (`scheduler.tasks.machine_site.Site`).
+"""The cluster around the controller, as machines need it (`scheduler.tasks.machine_site.MachineServices`).
 
 It reads the same stored records, and asks the same agents, as the commands of `ringstead node` do.
 
@@ -56,7 +56,7 @@ def _explained() -> Iterator[None]:
 
 
 class ClusterSite:
-    """See `Site`."""
+    """See `MachineServices`."""
 
     def __init__(self, settings: ServiceConfig, store: ObjectStore, key: bytes) -> None:
         self._settings = settings

@@ -18,8 +18,8 @@ from scheduler.libvirt.wire import (
     KEEP_S,
     Access,
     Call,
+    FrameKind,
     Frames,
-    Kind,
     answer_type,
     first_error,
     pack,
@@ -62,7 +62,7 @@ class Channel:
                     kind, body = await self._frames.receive()
             except BROKEN as error:
                 raise CallerLeft("the upload was interrupted") from error
-            if kind == Kind.END:
+            if kind == FrameKind.END:
                 return
             yield body
 
@@ -80,10 +80,10 @@ class Channel:
 
     async def tunnel(self) -> trio.abc.Stream:
         """The connection as a plain stream, until the handler returns. No answer or error is sent after this."""
-        await self.finish(Kind.TUNNEL, b"")
+        await self.finish(FrameKind.TUNNEL, b"")
         return self._frames.stream
 
-    async def finish(self, kind: Kind, body: bytes) -> None:
+    async def finish(self, kind: FrameKind, body: bytes) -> None:
         """Send the last frame, once."""
         async with self._beating:
             if not self._is_over:
@@ -102,7 +102,7 @@ class Channel:
                 if self._is_over:
                     return
                 try:
-                    await self._frames.send(Kind.HEARTBEAT, pack(self._done))
+                    await self._frames.send(FrameKind.HEARTBEAT, pack(self._done))
                 except BROKEN:
                     caller_left()
                     return
@@ -144,7 +144,7 @@ async def _answer_call(host: S, handlers: Mapping[type[Call[Any]], Handler[S]], 
     kind = next((kind for kind in handlers if kind.__name__ == name), None)
     if kind is None:
         error = Refused(f"host {host.name} runs an earlier version of Ringstead, which lacks {name}; upgrade it")
-        await channel.finish(Kind.ERROR, pack_error(error))
+        await channel.finish(FrameKind.ERROR, pack_error(error))
         return False
     async with trio.open_nursery() as nursery:
         nursery.start_soon(channel.beat, nursery.cancel_scope.cancel if kind.cancellable else lambda: None)
@@ -155,18 +155,20 @@ async def _answer_call(host: S, handlers: Mapping[type[Call[Any]], Handler[S]], 
 
 async def _outcome(
     host: S, handler: Handler[S], kind: type[Call[Any]], fields: bytes, channel: Channel
-) -> tuple[Kind, bytes]:
+) -> tuple[FrameKind, bytes]:
     try:
         with first_error():
             result = await handler(host, unpack(fields, kind), channel)
-        return Kind.ANSWER, pack(result, None if result is None else answer_type(kind))
+        return FrameKind.ANSWER, pack(result, None if result is None else answer_type(kind))
     except HypervisorError as error:
-        return Kind.ERROR, pack_error(error)
+        return FrameKind.ERROR, pack_error(error)
     except OSError as error:
-        return Kind.ERROR, pack_error(host.error_of(error))
+        return FrameKind.ERROR, pack_error(host.error_of(error))
     except Exception as error:  # one bad call must not end the other calls
         log.exception("a call failed", call=kind.__name__)
-        return Kind.ERROR, pack_error(Refused(f"host {host.name}: {kind.__name__} failed ({error!r}); see its log"))
+        return FrameKind.ERROR, pack_error(
+            Refused(f"host {host.name}: {kind.__name__} failed ({error!r}); see its log")
+        )
     finally:
         if kind.changes:
             host.changed()

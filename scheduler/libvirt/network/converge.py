@@ -33,7 +33,7 @@ from scheduler.libvirt.network.neighbours import Neighbours
 from scheduler.libvirt.network.parts import Place
 from scheduler.libvirt.network.proxies import Proxies
 from scheduler.libvirt.network.signals import SignalQueue
-from scheduler.libvirt.network.sites import Leased, Site
+from scheduler.libvirt.network.sites import Leased, NetworkNamespace
 from scheduler.libvirt.network_needs import DEFAULT_NEIGHBOURS, neighbour_table_size
 
 RETRY_S: Final = 3.0
@@ -80,7 +80,7 @@ class Switch:
         """The ids of the routers and load balancers to set up here."""
         self.after_guards: Callable[[str], Awaitable[None]] | None = None
         """Called with the id of a router or load balancer when its gate is there."""
-        self.sites: dict[str, Site[Any]] = {}
+        self.sites: dict[str, NetworkNamespace[Any]] = {}
         """By the id of their network, router or load balancer."""
         self.problems: dict[str, str] = {}
         """As `NetworkStatus.problems`."""
@@ -90,7 +90,9 @@ class Switch:
         self.proxies = Proxies()
         self._folder = folder
         self._nursery = nursery
-        self._host: Site[NetworkPlan] = Site(Place(HOST, folder, nursery), sites.HOST_GUARDS, ())
+        self._host: NetworkNamespace[NetworkPlan] = NetworkNamespace(
+            Place(HOST, folder, nursery), sites.HOST_GUARDS, ()
+        )
         self._index = Index(plan.networks)
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
         self._finishing: dict[str, _Finishing] = {}
@@ -205,7 +207,7 @@ class Switch:
                 site.part(Neighbours).around = around[key]
                 site.place.nursery.start_soon(self._follow_neighbours, site)
 
-    async def _follow_neighbours(self, site: Site[Any]) -> None:
+    async def _follow_neighbours(self, site: NetworkNamespace[Any]) -> None:
         """A change of a network's ports needs no whole set-up of each router and load balancer on it."""
         async with self._following_neighbours:
             try:
@@ -213,7 +215,9 @@ class Switch:
             except (HypervisorError, OSError):
                 site.applied = None  # the next pass tries again, and reports the failure
 
-    async def _finish(self, site: Site[Any], thing: Leased, attempt: _Finishing, last: _Finishing | None) -> None:
+    async def _finish(
+        self, site: NetworkNamespace[Any], thing: Leased, attempt: _Finishing, last: _Finishing | None
+    ) -> None:
         failed: dict[str, str] = {}
         try:
             if last is not None:  # it is cancelled, but a program that it has started runs to its end
@@ -271,11 +275,13 @@ class Switch:
             place = await sites.open_place(self._nursery, namespace, self._folder / namespace.name)
             place = replace(place, signals=self.signals, proxies=self.proxies)
             if leased is None:
-                self.sites[key] = Site(place, sites.NETWORK_GUARDS, sites.NETWORK_PARTS)
+                self.sites[key] = NetworkNamespace(place, sites.NETWORK_GUARDS, sites.NETWORK_PARTS)
             elif isinstance(leased, Router):
-                self.sites[key] = Site(place, (*sites.LEASED_GUARDS, *sites.ROUTER_GUARDS), sites.ROUTER_PARTS)
+                self.sites[key] = NetworkNamespace(
+                    place, (*sites.LEASED_GUARDS, *sites.ROUTER_GUARDS), sites.ROUTER_PARTS
+                )
             else:
-                self.sites[key] = Site(place, sites.LEASED_GUARDS, sites.BALANCER_PARTS)
+                self.sites[key] = NetworkNamespace(place, sites.LEASED_GUARDS, sites.BALANCER_PARTS)
 
     async def _each(self, keys: set[str], work: Callable[[str], Awaitable[None]], failed: dict[str, str]) -> None:
         async def one(key: str) -> None:

@@ -64,7 +64,7 @@ def namespace_of(kind: str, key: str) -> Namespace:
     return Namespace(f"{PREFIX}{kind}-{key}")
 
 
-class Site(Generic[W]):
+class NetworkNamespace(Generic[W]):
     """A namespace with its parts. Methods raise HypervisorError and OSError."""
 
     def __init__(self, place: Place, guards: Parts[Any], parts: Parts[Any]) -> None:
@@ -113,7 +113,7 @@ async def remove(namespace: Namespace, folder: Path) -> None:
 
 
 async def set_up_network(
-    site: Site[Any], local: LocalNetwork, own: Peer | None, inside: Mapping[str, Namespace]
+    site: NetworkNamespace[Any], local: LocalNetwork, own: Peer | None, inside: Mapping[str, Namespace]
 ) -> None:
     """`inside` has the namespaces of routers and load balancers by their ports' MACs. The other ports are guests'."""
     namespace, mtu = site.namespace, local.network.mtu
@@ -144,7 +144,7 @@ def _is_connected(links: devices.Links, name: str, mtu: int) -> bool:
     return devices.is_up(links, name) and links[name]["mtu"] == mtu and "LOWER_UP" in links[name]["flags"]
 
 
-async def set_up_leased(site: Site[Any], wanted: Leased) -> None:
+async def set_up_leased(site: NetworkNamespace[Any], wanted: Leased) -> None:
     """After its networks, which make its interfaces. One that is missing does not hold up the others."""
     await _try_all(
         partial(interfaces.set_addresses, site.namespace, wanted.interfaces),

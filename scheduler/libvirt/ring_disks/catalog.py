@@ -27,7 +27,7 @@ from scheduler.libvirt.ring_disks.spans import Spans
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class RunningWriter:
     """A writer that a host runs."""
 
     group: str
@@ -50,7 +50,7 @@ class Listing:
     problems: tuple[tuple[str, str], ...] = ()
     """The others, each with the reason."""
     copies: tuple[Status, ...] = ()
-    writers: tuple[Work, ...] = ()
+    writers: tuple[RunningWriter, ...] = ()
     unchanged: tuple[str, ...] = ()
     """On the wire: the `copy_key` of each further copy, which is as in the listing that the caller has."""
     full: tuple[str, ...] = ()
@@ -101,7 +101,7 @@ class Group:
     """By store, for all stores that answer: also those without a copy."""
     writer: str = ""
     """The host whose writer has a promise, if any."""
-    work: Work | None = None
+    work: RunningWriter | None = None
 
     def is_current(self, store: str) -> bool:
         """Whether that store answers with a copy that has every flushed write."""
@@ -213,7 +213,7 @@ class Catalog:
             return CopyFacts(store, CopyState.FAILED, problem=status.problem, used_bytes=status.used_bytes)
         if group.is_current(store):
             return CopyFacts(store, CopyState.CURRENT, used_bytes=status.used_bytes)
-        work = group.work or Work(group.id)
+        work = group.work or RunningWriter(group.id)
         progress = dict(work.progress).get(store)
         return CopyFacts(store, CopyState.BEHIND, progress, work.problem, status.used_bytes, is_slow=store in work.slow)
 
@@ -261,7 +261,7 @@ def catalog_of(config: RingConfig, listings: Iterable[Listing], earlier: Catalog
 
 
 def _group_of(
-    copies: Iterable[Status], answering: frozenset[str], works: Mapping[str, Mapping[str, Work]]
+    copies: Iterable[Status], answering: frozenset[str], works: Mapping[str, Mapping[str, RunningWriter]]
 ) -> Group | None:
     """Judge a set by its copies. None if none has a record. `works` is by set, for each host that answers."""
     found = {status.store: status for status in sorted(copies, key=lambda status: status.store)}

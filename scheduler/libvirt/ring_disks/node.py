@@ -21,7 +21,7 @@ from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, TryAgain
 from scheduler.libvirt.calls.ring import Configure, RingConfig
 from scheduler.libvirt.change_log import ChangeLog
 from scheduler.libvirt.locks import Locks
-from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, Work, brief, catalog_of, copy_key
+from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, RunningWriter, brief, catalog_of, copy_key
 from scheduler.libvirt.ring_disks.disk_list import DiskList
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
@@ -159,7 +159,9 @@ class Node:
                 tuple(store.sr for store in readable),
                 tuple((store.sr, store.problem) for store in self.stores.values() if store.problem),
                 tuple(self._listed.values.values()),
-                tuple(Work(each.group, tuple(each.progress.items()), each.problem, each.slow) for each in writers),
+                tuple(
+                    RunningWriter(each.group, tuple(each.progress.items()), each.problem, each.slow) for each in writers
+                ),
                 full=tuple(store.sr for store in readable if store.room.is_full),
             )
         return self._listing

@@ -34,7 +34,7 @@ from scheduler.records.disk_ids import Companion, cached_image, is_companion
 from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
 
 
-class Kind(Enum):
+class DifferenceKind(Enum):
     VM_WITHOUT_SERVER = "vm-without-server"
     SERVER_WITHOUT_VM = "server-without-vm"
     TWIN_VM = "twin-vm"
@@ -77,7 +77,7 @@ class Difference:
     text      a sentence for people
     """
 
-    kind: Kind
+    kind: DifferenceKind
     subject: str
     pool: str
     text: str
@@ -176,7 +176,7 @@ def _unclear(state: CloudState) -> Iterable[Difference]:
             continue
         where = ", ".join(f"{uuid} ({name})" for _, uuid, name in each.claimants)
         text = f"{each.noun} {each.name} may be any of {where}; `ringstead {_ADOPT[each.noun == 'server']}` names it"
-        yield Difference(Kind.AMBIGUOUS, each.id, each.claimants[0][0], text, Remedy.LOOK)
+        yield Difference(DifferenceKind.AMBIGUOUS, each.id, each.claimants[0][0], text, Remedy.LOOK)
 
 
 _ADOPT = {True: "server adopt", False: "volume adopt"}
@@ -204,16 +204,16 @@ def _vms(state: CloudState) -> Iterable[Difference]:
                     f"VM {vm.name} ({vm.uuid}) has this cluster's mark, but server {vm.server_id} was never recorded; "
                     f"`ringstead server adopt NAME {vm.uuid}` records it"
                 )
-                yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
+                yield Difference(DifferenceKind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
             elif server is None:
                 text = f"VM {vm.name} ({vm.uuid}) has this cluster's mark, but there is no server {vm.server_id}"
-                yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.DESTROY_VM)
+                yield Difference(DifferenceKind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.DESTROY_VM)
             elif vm.unfinished:
                 text = f"the creation of VM {vm.uuid} of server {server.name} was interrupted, and no task continues it"
-                yield Difference(Kind.UNFINISHED, vm.server_id, pool_id, text, Remedy.REMOVE_VM, vm.uuid)
+                yield Difference(DifferenceKind.UNFINISHED, vm.server_id, pool_id, text, Remedy.REMOVE_VM, vm.uuid)
             elif server.state is ServerState.ERROR:
                 text = f"server {server.name} failed, but its VM {vm.uuid} exists; inspect or delete the server"
-                yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
+                yield Difference(DifferenceKind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
     for server_id, places in whole.items():
         if len(places) > 1 and server_id in state.servers and server_id not in state.busy:
             yield _twins(state.servers[server_id], places)
@@ -225,14 +225,14 @@ def _twins(server: ServerRecord, places: list[tuple[str, PoolInventory, VmFacts]
     where = ", ".join(f"{vm.uuid} ({vm.power.value}) in {inventory.name}" for _, inventory, vm in places)
     text = f"server {server.name} has {len(places)} VMs: {where}"
     if len({vm.uuid for _, _, vm in places}) < len(places):
-        return Difference(Kind.TWIN_VM, server.id, places[0][0], f"{text}: it is being moved", Remedy.LOOK)
+        return Difference(DifferenceKind.TWIN_VM, server.id, places[0][0], f"{text}: it is being moved", Remedy.LOOK)
     halted = [(pool_id, vm) for pool_id, _, vm in places if vm.power is PowerState.HALTED]
     if len(halted) == len(places):
         halted = [(pool_id, vm) for pool_id, vm in halted if pool_id != server.pool_id]
     if len(halted) == len(places) - 1 and halted:
         pool_id, vm = halted[0]
-        return Difference(Kind.TWIN_VM, server.id, pool_id, text, Remedy.REMOVE_VM, vm.uuid)
-    return Difference(Kind.TWIN_VM, server.id, places[0][0], text, Remedy.LOOK)
+        return Difference(DifferenceKind.TWIN_VM, server.id, pool_id, text, Remedy.REMOVE_VM, vm.uuid)
+    return Difference(DifferenceKind.TWIN_VM, server.id, places[0][0], text, Remedy.LOOK)
 
 
 def vms_of_servers(state: CloudState) -> dict[str, list[tuple[str, PoolInventory, VmFacts]]]:
@@ -262,29 +262,29 @@ def _servers(state: CloudState) -> Iterable[Difference]:
                 text = (
                     f"server {server.name} is {server.state.value}, and no pool has its VM{_copies(state, server.id)}"
                 )
-                yield Difference(Kind.SERVER_WITHOUT_VM, server.id, server.pool_id, text, Remedy.MARK_LOST)
+                yield Difference(DifferenceKind.SERVER_WITHOUT_VM, server.id, server.pool_id, text, Remedy.MARK_LOST)
             continue
         pool_id, inventory, vm = places[0]
         if len(places) > 1:
             continue
         if claim is None:
             text = f"server {server.name} runs on {vm.host or 'no host'} in {inventory.name} and holds no claim"
-            yield Difference(Kind.SERVER_WITHOUT_CLAIM, server.id, pool_id, text, Remedy.CLAIM_THERE)
+            yield Difference(DifferenceKind.SERVER_WITHOUT_CLAIM, server.id, pool_id, text, Remedy.CLAIM_THERE)
             continue
         if claim.is_empty and not server.is_offloaded:
             text = f"server {server.name} is not offloaded, and claims no memory and no vCPUs"
-            yield Difference(Kind.SERVER_WITHOUT_CLAIM, server.id, pool_id, text, Remedy.CLAIM_THERE)
+            yield Difference(DifferenceKind.SERVER_WITHOUT_CLAIM, server.id, pool_id, text, Remedy.CLAIM_THERE)
         elif (moved := _moved(server, claim, inventory, vm)) is not None:
-            yield Difference(Kind.MOVED, server.id, pool_id, moved, Remedy.CLAIM_THERE)
+            yield Difference(DifferenceKind.MOVED, server.id, pool_id, moved, Remedy.CLAIM_THERE)
         elif _is_on_dead_host(inventory, vm):
             text = f"server {server.name} is on host {vm.host}, which does not answer; evacuate it"
-            yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.LOOK)
+            yield Difference(DifferenceKind.POWER, server.id, pool_id, text, Remedy.LOOK)
         elif any(host.uuid == server.host_id and host.fenced for host in inventory.hosts):
             text = f"server {server.name} is on a fenced host; `ringstead server show` says what can be done"
-            yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.LOOK)
+            yield Difference(DifferenceKind.POWER, server.id, pool_id, text, Remedy.LOOK)
         elif STATES[vm.power] is not server.state and not _waits(server, vm):
             text = f"server {server.name} is recorded as {server.state.value} and is {STATES[vm.power].value}"
-            yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.ADOPT_STATE)
+            yield Difference(DifferenceKind.POWER, server.id, pool_id, text, Remedy.ADOPT_STATE)
 
 
 def _waits(server: ServerRecord, vm: VmFacts) -> bool:
@@ -357,20 +357,20 @@ def _volumes(state: CloudState) -> Iterable[Difference]:
                 if any(each.id == volume.id for each in state.unclear):
                     continue
                 text = f"volume {volume.name} is {volume.state.value}, and no pool has its disk"
-                yield Difference(Kind.VOLUME_WITHOUT_DISK, volume.id, volume.pool_id, text, Remedy.MARK_LOST)
+                yield Difference(DifferenceKind.VOLUME_WITHOUT_DISK, volume.id, volume.pool_id, text, Remedy.MARK_LOST)
             continue
         pool_id, disk = disks[volume.id]
         claim = held.get(volume.id)
         if claim is None or not any(_covers(share, disk) for share in claim.disks):
-            kind = Kind.VOLUME_WITHOUT_CLAIM if claim is None else Kind.MOVED
+            kind = DifferenceKind.VOLUME_WITHOUT_CLAIM if claim is None else DifferenceKind.MOVED
             text = f"volume {volume.name} is on {_place(disk)}, but claims {_srs(claim)}"
             yield Difference(kind, volume.id, pool_id, text, Remedy.CLAIM_THERE)
         elif (vm := attached.get(volume.id)) is not None and vm.server_id != volume.server_id:
             text = f"volume {volume.name} is recorded in {volume.server_id or 'no server'} and is in {vm.server_id}"
-            yield Difference(Kind.ATTACHMENT, volume.id, pool_id, text, Remedy.ADOPT_STATE)
+            yield Difference(DifferenceKind.ATTACHMENT, volume.id, pool_id, text, Remedy.ADOPT_STATE)
         elif vm is None and volume.server_id:
             text = f"volume {volume.name} is recorded in {volume.server_id}, but is not attached"
-            yield Difference(Kind.ATTACHMENT, volume.id, pool_id, text, Remedy.ADOPT_STATE)
+            yield Difference(DifferenceKind.ATTACHMENT, volume.id, pool_id, text, Remedy.ADOPT_STATE)
 
 
 def _srs(claim: Claim | None) -> str:
@@ -399,20 +399,26 @@ def _disks(state: CloudState) -> Iterable[Difference]:
                 text = (
                     f"disk {disk.name} ({disk.uuid}) has reappeared after its deletion; somebody may have restored it"
                 )
-                yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid)
+                yield Difference(
+                    DifferenceKind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid
+                )
             elif disk.disk_id not in known and not _is_leftover(state, disk):
                 text = f"disk {disk.name} ({disk.uuid}) has this cluster's mark, but {disk.disk_id} was never recorded"
                 if not disk.server_id and not disk.snapshot_of:
                     text += f"; `ringstead volume adopt NAME {disk.uuid}` records it"
-                yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid)
+                yield Difference(
+                    DifferenceKind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid
+                )
             elif disk.disk_id not in known:
                 text = (
                     f"disk {disk.name} ({disk.uuid}) has this cluster's mark, but there is no record of {disk.disk_id}"
                 )
-                yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
+                yield Difference(
+                    DifferenceKind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid
+                )
             elif disk.unfinished:
                 text = f"the creation of disk {disk.uuid} was interrupted, and no task continues it"
-                yield Difference(Kind.UNFINISHED, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
+                yield Difference(DifferenceKind.UNFINISHED, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
 
 
 def _is_leftover(state: CloudState, disk: DiskFacts) -> bool:
@@ -442,13 +448,13 @@ def _claims(state: CloudState) -> Iterable[Difference]:
             continue
         if owner is None:
             text = f"{claim.owner} holds a claim, but is neither a server nor a volume"
-            yield Difference(Kind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
+            yield Difference(DifferenceKind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
         elif failed and not owner_lost(owner):
             text = f"{owner.name} failed and holds a claim"
-            yield Difference(Kind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
+            yield Difference(DifferenceKind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
         elif claim.role is Role.TARGET:
             text = f"{owner.name} still claims the target of an abandoned move"
-            yield Difference(Kind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
+            yield Difference(DifferenceKind.CLAIM_WITHOUT_OWNER, claim.owner, pool, text, Remedy.RELEASE_CLAIM)
 
 
 LOST = "lost: "

@@ -25,7 +25,7 @@ from scheduler.lifecycle.observed.reconcile import (
     LOST,
     CloudState,
     Difference,
-    Kind,
+    DifferenceKind,
     Remedy,
     differences,
     vms_of_servers,
@@ -202,7 +202,7 @@ async def _release(tools: Tools, owner: str) -> None:
 
 def _mark_lost(connection: Connection, difference: Difference) -> None:
     fault = LOST + difference.text
-    if difference.kind is Kind.SERVER_WITHOUT_VM:
+    if difference.kind is DifferenceKind.SERVER_WITHOUT_VM:
         store.change(connection, ServerRecord, difference.subject, state=ServerState.ERROR, fault=fault)
     else:
         store.change(connection, VolumeRecord, difference.subject, state=VolumeState.ERROR, fault=fault)
@@ -213,7 +213,7 @@ async def _adopt(tools: Tools, difference: Difference) -> None:
     inventory = await tools.pools.poll(difference.pool, fresh=True)
 
     def adopt(connection: Connection) -> None:
-        if difference.kind is Kind.POWER:
+        if difference.kind is DifferenceKind.POWER:
             for vm in inventory.vms:
                 if vm.server_id == difference.subject and not vm.snapshot_id and not vm.unfinished:
                     store.change(connection, ServerRecord, vm.server_id, state=STATES[vm.power], fault="")

@@ -51,7 +51,7 @@ from scheduler.transactions.operations import (
     ready_image,
 )
 
-Work = tuple[ServerRecord, TaskRecord]
+ServerAndTask = tuple[ServerRecord, TaskRecord]
 
 _ON_OR_OFF: Final = (ServerState.ACTIVE, ServerState.STOPPED)
 
@@ -66,7 +66,7 @@ def resize_server(
     revertible: bool = False,
     or_hard: bool = False,
     traits: Mapping[str, Traits] | None = None,
-) -> Work:
+) -> ServerAndTask:
     """To a flavor, a root disk size, or both. Without a size, the disk grows to the flavor's if that is larger.
 
     `traits` are by pool id.
@@ -122,7 +122,7 @@ def confirm_resize(transaction: TransactionContext, name: str, project: str) -> 
     )
 
 
-def revert_resize(transaction: TransactionContext, name: str, project: str) -> Work:
+def revert_resize(transaction: TransactionContext, name: str, project: str) -> ServerAndTask:
     """Go back to the flavor before the last resize. The root disk and the ephemeral disk cannot shrink."""
     server = _resized(transaction, name, project)
     wanted = replace(ServerSize.of(server.resized_from), resized_from=ServerSize())
@@ -136,7 +136,7 @@ def revert_resize(transaction: TransactionContext, name: str, project: str) -> W
     )
 
 
-def shelve_server(transaction: TransactionContext, name: str, project: str) -> Work:
+def shelve_server(transaction: TransactionContext, name: str, project: str) -> ServerAndTask:
     """Stop it, and mark it as put away until its next start."""
     server = idle_server(transaction, name, project)
     check_not_offloaded(server)
@@ -144,7 +144,7 @@ def shelve_server(transaction: TransactionContext, name: str, project: str) -> W
     return _submit(transaction, "power", server, PowerData(action=action, or_hard=True, shelve=True))
 
 
-def offload_server(transaction: TransactionContext, name: str, project: str) -> Work:
+def offload_server(transaction: TransactionContext, name: str, project: str) -> ServerAndTask:
     """Give back what a shelved server holds of its host."""
     server = idle_server(transaction, name, project)
     if server.state is not ServerState.STOPPED or not server.shelved or server.is_offloaded:
@@ -153,7 +153,7 @@ def offload_server(transaction: TransactionContext, name: str, project: str) -> 
     return _submit(transaction, "power", server, PowerData(action=PowerAction.CUT, shelve=True, offload=True))
 
 
-def unshelve_server(transaction: TransactionContext, name: str, project: str, zone: str) -> Work:
+def unshelve_server(transaction: TransactionContext, name: str, project: str, zone: str) -> ServerAndTask:
     """Start it. Only an offloaded one can get another zone."""
     server = idle_server(transaction, name, project, [ServerState.STOPPED], rescued_too=True)
     if server.is_offloaded:
@@ -194,7 +194,7 @@ def _exchanged(present: tuple[str, ...], old: tuple[str, ...], new: tuple[str, .
 
 def rename_server(
     transaction: TransactionContext, name: str, project: str, new_name: str, *, any_name: bool = False
-) -> Work:
+) -> ServerAndTask:
     """Raises NameTaken, unless it may have `any_name`."""
     server = idle_server(transaction, name, project, rescued_too=True)
     if any_name:
@@ -231,7 +231,7 @@ def note_server(transaction: TransactionContext, server: ServerRecord, notes: Se
 
 def rebuild_server(
     transaction: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot, firmware: Firmware
-) -> Work:
+) -> ServerAndTask:
     """Give it a new root disk from an image; without a name, from the one that it was made from."""
     server = idle_server(transaction, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
@@ -269,7 +269,7 @@ def check_rebuild(transaction: TransactionContext, server: ServerRecord, image: 
 
 def rescue_server(
     transaction: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot
-) -> Work:
+) -> ServerAndTask:
     """Boot it from an image, with its own disks attached. Its own user data does not run there: it might format them."""
     server = idle_server(transaction, name, project, _ON_OR_OFF)
     check_not_offloaded(server)
@@ -280,14 +280,14 @@ def rescue_server(
     return _submit(transaction, "rescue", server, ImageData(start=_runs(server), image=image.id))
 
 
-def unrescue_server(transaction: TransactionContext, name: str, project: str) -> Work:
+def unrescue_server(transaction: TransactionContext, name: str, project: str) -> ServerAndTask:
     server = idle_server(transaction, name, project, _ON_OR_OFF, rescued_too=True)
     if not server.rescue_image:
         raise WrongStateForThis(f"server {server.name} is not in rescue")
     return _submit(transaction, "unrescue", server, StartData(start=_runs(server)))
 
 
-def eject_iso(transaction: TransactionContext, name: str, project: str) -> Work:
+def eject_iso(transaction: TransactionContext, name: str, project: str) -> ServerAndTask:
     server = idle_server(transaction, name, project, _ON_OR_OFF)
     if not server.iso:
         raise WrongStateForThis(f"server {server.name} has no ISO in its drive")
@@ -304,5 +304,5 @@ def _runs(server: ServerRecord) -> bool:
     return server.state is ServerState.ACTIVE
 
 
-def _submit(transaction: TransactionContext, kind: str, server: ServerRecord, data: TaskData) -> Work:
+def _submit(transaction: TransactionContext, kind: str, server: ServerRecord, data: TaskData) -> ServerAndTask:
     return server, transaction.submit(kind, server.id, server.project, **data)

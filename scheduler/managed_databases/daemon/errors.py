@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Literal
 
-Kind = Literal["invalid", "missing", "exists", "unavailable"]
+RefusalKind = Literal["invalid", "missing", "exists", "unavailable"]
 
 
 class GuestError(Exception):
     """A refusal or a failure, in one line for people. Only `unavailable` is not the caller's fault."""
 
-    def __init__(self, text: str, kind: Kind = "unavailable") -> None:
+    def __init__(self, text: str, kind: RefusalKind = "unavailable") -> None:
         super().__init__(text)
         self.kind = kind
 
@@ -18,7 +18,7 @@ class GuestError(Exception):
 class SqlError(GuestError):
     """PostgreSQL has refused a statement. `code` is the SQLSTATE, and `context` says where the error arose."""
 
-    def __init__(self, text: str, kind: Kind, code: str, context: str) -> None:
+    def __init__(self, text: str, kind: RefusalKind, code: str, context: str) -> None:
         super().__init__(text, kind)
         self.code = code
         self.context = context

@@ -23,7 +23,7 @@ from scheduler.metal.machines import is_uefi, record_inventory
 from scheduler.metal.power import stop_if_allowed
 from scheduler.metal.recognition import has_its_disks
 from scheduler.metal.tasks import marks, sightings
-from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
+from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, MachineStage, Silence, action
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
 from scheduler.tasks.machine_site import BootService
@@ -48,7 +48,7 @@ def uses_media(machine: MachineRecord, service: BootService) -> bool:
 
 
 @action
-async def start_installer(work: Work) -> Outcome:
+async def start_installer(work: MachineStage) -> Outcome:
     """Unless the task was given one that runs. Without a BMC the operator does it."""
     machine, login, tools = work.machine, work.login, work.job.tools
     loses_system = work.data.setup is not None
@@ -79,7 +79,7 @@ async def start_installer(work: Work) -> Outcome:
 
 
 @action
-async def find_installer(work: Work) -> Outcome:
+async def find_installer(work: MachineStage) -> Outcome:
     """Wait for its first call, and record its inventory."""
     await marks.claim(work.site, work.machine.id, work.data)
     silence, tools = Silence(), work.job.tools
@@ -109,7 +109,7 @@ async def find_installer(work: Work) -> Outcome:
     return Outcome(data=MachineData(key=found.id, sighting=""), changes=changes)
 
 
-async def _new_installer(work: Work) -> tuple[InstallerRecord | None, bool]:
+async def _new_installer(work: MachineStage) -> tuple[InstallerRecord | None, bool]:
     """The machine's, if it has called, and whether that approves it. Raises WrongStateForThis."""
     fleet, earlier = await work.fleet(), work.data.earlier_calls
     machine = next(each for each in fleet.machines if each.id == work.machine.id)
@@ -136,7 +136,7 @@ async def _new_installer(work: Work) -> tuple[InstallerRecord | None, bool]:
 
 
 @action
-async def end_installer(work: Work) -> Outcome:
+async def end_installer(work: MachineStage) -> Outcome:
     """With a BMC the machine is off afterwards. Without one it restarts, unless nothing is left on it to boot."""
     login, boots = work.login, work.job.task.kind != "machine-erase"
     await marks.claim(work.site, work.machine.id, work.data, work.data.key)
@@ -164,14 +164,14 @@ async def end_installer(work: Work) -> Outcome:
     return Outcome(data=MachineData(disk_refusal=refusal), changes=[work.change(power="off")])
 
 
-async def _may_have_media(work: Work) -> bool:
+async def _may_have_media(work: MachineStage) -> bool:
     """Whether this task has inserted the ISO, or may have got its installer from one that has."""
     if work.data.boot_device:
         return work.data.boot_device == "cdrom"
     return work.machine.boot_from == "media" or not (await work.site.boot_service()).interface
 
 
-async def _try(work: Work, request: Awaitable[None]) -> str:
+async def _try(work: MachineStage, request: Awaitable[None]) -> str:
     """Make a request that the task can do without. Returns why it failed, or raises BmcError to be tried again."""
     try:
         await request
@@ -184,7 +184,7 @@ async def _try(work: Work, request: Awaitable[None]) -> str:
 
 
 @action
-async def start_system(work: Work) -> Outcome:
+async def start_system(work: MachineStage) -> Outcome:
     if work.login is None:
         return Outcome()
     await marks.claim(work.site, work.machine.id, work.data, work.data.key)

@@ -36,7 +36,7 @@ from scheduler.metal.machines import change_check, is_uefi, read_check
 from scheduler.metal.tasks import marks, sightings
 from scheduler.metal.tasks.booting import find_installer
 from scheduler.metal.tasks.sightings import Sighting
-from scheduler.metal.tasks.work import ATTEMPTS_MAX, POLL_S, Work, action
+from scheduler.metal.tasks.work import ATTEMPTS_MAX, POLL_S, MachineStage, action
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import Check, CheckResult, InstallerRecord
 from scheduler.tasks.machine import DONE, FAILED, Event, Go, Stage
@@ -62,7 +62,7 @@ class _StepFailed(Exception):
 class _Trial:
     """One stage of a check. `step` is where its result is entered."""
 
-    work: Work
+    work: MachineStage
     step: Step
     data: CheckData
     login: BmcLogin
@@ -82,7 +82,7 @@ class _Trial:
 _Try = Callable[[_Trial], Awaitable[Outcome]]
 
 
-def _entry(work: Work, step: Step, result: CheckResult, detail: str) -> Change:
+def _entry(work: MachineStage, step: Step, result: CheckResult, detail: str) -> Change:
     enter = partial(with_result, step=step, result=result, detail=detail)
     return lambda connection: change_check(connection, work.machine.id, enter)
 
@@ -92,7 +92,7 @@ def _tries(step: Step, way: str = "", *, tidies: bool = False) -> Callable[[_Try
 
     def decorate(attempt: _Try) -> Action:
         @wraps(attempt, assigned=("__name__", "__doc__"))
-        async def perform(work: Work) -> Outcome:
+        async def perform(work: MachineStage) -> Outcome:
             data = CheckData.of(work.data)
             if way and way not in data.ways:
                 return Outcome(Event.NEXT)
@@ -387,7 +387,7 @@ async def restore_power(trial: _Trial) -> Outcome:
 
 
 @action
-async def give_verdict(work: Work) -> Outcome:
+async def give_verdict(work: MachineStage) -> Outcome:
     await marks.close(work.site, work.machine.id, work.data)
     check = await work.job.tools.database.look_up(partial(read_check, machine_id=work.machine.id))
     fault = fault_of(check, work.data.reason)

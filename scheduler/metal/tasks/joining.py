@@ -13,7 +13,7 @@ import trio
 from scheduler.formats.installer_protocol import Caller, Join, Order
 from scheduler.metal.join_plan import join_options
 from scheduler.metal.tasks import marks, sightings
-from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, Silence, Work, action
+from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, MachineStage, Silence, action
 from scheduler.records.infrastructure.machines import NodeSetup
 from scheduler.tasks.machine_site import SiteNode
 from scheduler.tasks.task_data.machines import MachineData
@@ -22,7 +22,7 @@ from scheduler.transactions.operations import WrongStateForThis
 
 
 @action
-async def join_cluster(work: Work) -> Outcome:
+async def join_cluster(work: MachineStage) -> Outcome:
     setup = work.data.setup or NodeSetup()
     await marks.claim(work.site, work.machine.id, work.data, work.data.key)
     silence, is_told = Silence(), False
@@ -51,7 +51,7 @@ async def join_cluster(work: Work) -> Outcome:
     return Outcome(data=MachineData(node=node.name))
 
 
-def _advice(work: Work, setup: NodeSetup) -> str:
+def _advice(work: MachineStage, setup: NodeSetup) -> str:
     """Say what to check while the new system is silent."""
     advice = (
         f"look at the machine's screen, and check that it boots from disk {setup.system_disk}, "
@@ -64,7 +64,7 @@ def _at_address(nodes: tuple[SiteNode, ...], setup: NodeSetup) -> SiteNode | Non
     return next((node for node in nodes if node.address == setup.address.partition("/")[0]), None)
 
 
-async def _invite(work: Work, setup: NodeSetup) -> tuple[str, ...]:
+async def _invite(work: MachineStage, setup: NodeSetup) -> tuple[str, ...]:
     """An earlier try may have left a member that holds nothing. The new one takes its place."""
     if setup.reinstalls:
         return await work.site.invite(reinstalls=setup.reinstalls)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from scheduler.tasks.machine_site import Site
+from scheduler.tasks.machine_site import MachineServices
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.transactions.operations import WrongStateForThis
 
@@ -27,14 +27,14 @@ OUTDATED: Final = (
 )
 
 
-async def claim(site: Site, machine_id: str, data: MachineData, key: str = "") -> None:
+async def claim(site: MachineServices, machine_id: str, data: MachineData, key: str = "") -> None:
     """Move the mark on, unless it is there. Raises WrongStateForThis and SiteUnavailable."""
     old, new = (data.nonce, f"{data.nonce}/{key}") if key else (data.earlier_mark, data.nonce)
     if await site.swap_mark(machine_id, old, new) != new:
         raise WrongStateForThis(OUTDATED)
 
 
-async def close(site: Site, machine_id: str, data: MachineData) -> None:
+async def close(site: MachineServices, machine_id: str, data: MachineData) -> None:
     """No copy of the task can act after this. A later task's mark stays. Raises SiteUnavailable."""
     mark, ended = await site.read_mark(machine_id), f"{data.nonce}/ended"
     while mark != ended and (mark == data.earlier_mark or mark.partition("/")[0] == data.nonce):

@@ -17,7 +17,7 @@ from typing import Final
 
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
-from scheduler.metal.tasks.work import Work
+from scheduler.metal.tasks.work import MachineStage
 from scheduler.tasks.machine_site import SiteUnavailable
 
 FIRST_S: Final = 180.0
@@ -91,7 +91,7 @@ class Sighting:
         )
 
 
-async def served_count(work: Work, device: str) -> int | None:
+async def served_count(work: MachineStage, device: str) -> int | None:
     """Ask the boot servers what they have given to this machine so far. None if they can't tell."""
     if device == "pxe":
         clients = [mac for mac, owner in (await work.fleet()).macs.items() if owner == work.machine.id]
@@ -104,14 +104,14 @@ async def served_count(work: Work, device: str) -> int | None:
     return None
 
 
-async def look(work: Work) -> str:
+async def look(work: MachineStage) -> str:
     """Describe how far the boot has come; empty unless the machine's BMC has started it."""
     if work.login is None or not work.data.boot_device:
         return ""
     return (await see(work, work.login)).text()
 
 
-async def see(work: Work, login: BmcLogin) -> Sighting:
+async def see(work: MachineStage, login: BmcLogin) -> Sighting:
     """Ask both witnesses about a machine that its BMC has started."""
     device, before = work.data.boot_device, work.data.earlier_served
     override = None

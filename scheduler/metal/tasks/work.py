@@ -27,7 +27,7 @@ from scheduler.records.infrastructure.machines import InstallerRecord, MachineRe
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskRecord
 from scheduler.tasks.machine import Event
-from scheduler.tasks.machine_site import Site, SiteUnavailable
+from scheduler.tasks.machine_site import MachineServices, SiteUnavailable
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.task_kinds import Action
 from scheduler.tasks.tools import Change, Job, Outcome
@@ -44,7 +44,7 @@ BOOT_S_MAX: Final = 1200.0
 
 
 @dataclass(frozen=True)
-class Work:
+class MachineStage:
     """One stage of a task on a machine, with the records as they were when it began."""
 
     job: Job
@@ -53,7 +53,7 @@ class Work:
     login: BmcLogin | None
 
     @property
-    def site(self) -> Site:
+    def site(self) -> MachineServices:
         return site_of(self.job.tools)
 
     @property
@@ -127,15 +127,15 @@ class Silence:
         return is_due
 
 
-def action(act: Callable[[Work], Awaitable[Outcome]]) -> Action:
+def action(act: Callable[[MachineStage], Awaitable[Outcome]]) -> Action:
     """An action of a task. It is tried again if the BMC or the store fails."""
 
     @wraps(act)
     async def perform(job: Job) -> Outcome:
-        def read(connection: Connection) -> Work:
+        def read(connection: Connection) -> MachineStage:
             assert job.tools.secrets is not None
             machine = store.get(connection, MachineRecord, job.task.subject)
-            return Work(job, job.data(MachineData), machine, login_of(connection, job.tools.secrets, machine))
+            return MachineStage(job, job.data(MachineData), machine, login_of(connection, job.tools.secrets, machine))
 
         try:
             return await act(await job.tools.database.transact(read))

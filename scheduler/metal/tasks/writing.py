@@ -18,7 +18,7 @@ from scheduler.metal.join_plan import JoinPlanner
 from scheduler.metal.last_copies import unreported_owners
 from scheduler.metal.machines import node_of, record_inventory
 from scheduler.metal.tasks import marks
-from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, Silence, Work, action
+from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, MachineStage, Silence, action
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, NodeSetup
 from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord, Transfer, VolumeRecord
@@ -41,12 +41,12 @@ def check_image(image: ImageRecord, inventory: Inventory | None) -> None:
         )
 
 
-async def _image(work: Work) -> ImageRecord:
+async def _image(work: MachineStage) -> ImageRecord:
     return await work.job.tools.database.look_up(lambda each: store.get(each, ImageRecord, work.data.image))
 
 
 @action
-async def await_image(work: Work) -> Outcome:
+async def await_image(work: MachineStage) -> Outcome:
     with trio.move_on_after(IMPORT_S_MAX):
         while (image := await _image(work)).state is not ImageState.READY:
             check_image(image, None)
@@ -56,7 +56,7 @@ async def await_image(work: Work) -> Outcome:
     raise WrongStateForThis(f"its image did not arrive within {IMPORT_S_MAX / 3600:.0f} hours")
 
 
-async def _consent(work: Work) -> Consent:
+async def _consent(work: MachineStage) -> Consent:
     nodes = await work.site.nodes()
     if node := node_of(work.machine, nodes):
         raise WrongStateForThis(f"it is node {node.name}; let that leave the cluster first")
@@ -64,7 +64,7 @@ async def _consent(work: Work) -> Consent:
 
 
 @action
-async def write_image(work: Work) -> Outcome:
+async def write_image(work: MachineStage) -> Outcome:
     async def order(inventory: Inventory) -> Order:
         check_image(image := await _image(work), inventory)
         disk = (await _consent(work)).approve(inventory, work.data.disks[0], image.disk_bytes + ROOM_BYTES)
@@ -76,7 +76,7 @@ async def write_image(work: Work) -> Outcome:
 
 
 @action
-async def erase_disks(work: Work) -> Outcome:
+async def erase_disks(work: MachineStage) -> Outcome:
     async def order(inventory: Inventory) -> Order:
         consent = await _consent(work)
         disks = tuple(consent.approve(inventory, serial) for serial in work.data.disks)
@@ -86,7 +86,7 @@ async def erase_disks(work: Work) -> Outcome:
 
 
 @action
-async def install_node(work: Work) -> Outcome:
+async def install_node(work: MachineStage) -> Outcome:
     async def order(inventory: Inventory) -> Order:
         setup = work.data.setup or NodeSetup()
         nodes, service = await work.site.nodes(), await work.site.boot_service()
@@ -106,7 +106,7 @@ async def install_node(work: Work) -> Outcome:
     return await _carry_out(work, order)
 
 
-async def _why_last_copies(work: Work, node: str) -> str:
+async def _why_last_copies(work: MachineStage, node: str) -> str:
     """Say why a host that is down may have the last copy of a disk on the ring. Empty if it has not."""
     if reason := await work.site.why_last_copies(node):
         return reason
@@ -125,7 +125,7 @@ async def _why_last_copies(work: Work, node: str) -> str:
     return f"no other host has the disk of {await tools.database.look_up(title)} (delete that if it is lost)"
 
 
-async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:
+async def _carry_out(work: MachineStage, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:
     """Raises WrongStateForThis if the order fails, or its installer is lost."""
     installer, order_id, tools = await work.installer(), work.order_id("write"), work.job.tools
     earlier = work.data.earlier
@@ -158,7 +158,7 @@ async def _carry_out(work: Work, make: Callable[[Inventory], Awaitable[Order]]) 
     return Outcome()
 
 
-async def _check_alive(work: Work, installer: InstallerRecord, silence: Silence) -> None:
+async def _check_alive(work: MachineStage, installer: InstallerRecord, silence: Silence) -> None:
     what = "its installer stopped calling" * (silence.measure(installer) >= SILENT_S_MAX)
     if silence.is_in_doubt():
         if await work.is_off():

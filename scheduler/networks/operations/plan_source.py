@@ -17,7 +17,7 @@ from scheduler.networks.operations.fabric import bridges_of
 from scheduler.networks.plan.build import build_plan, rebuild_plan
 from scheduler.networks.plan.groups import group_part
 from scheduler.networks.plan.reader import PlanReader
-from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.records import PlanRecords, PlanSettings
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
@@ -53,7 +53,7 @@ class RecordedPlan:
     settings: Cluster
     secrets: PoolSecrets | None = None
     _reader: PlanReader = field(default_factory=PlanReader, repr=False)
-    _last: tuple[PlanRecords, Site, BuiltPlan] | None = None
+    _last: tuple[PlanRecords, PlanSettings, BuiltPlan] | None = None
     _decrypted: dict[CertificateRecord, str] = field(default_factory=dict, repr=False)
     """By record, because a new certificate may have the id of a deleted one."""
 
@@ -64,7 +64,7 @@ class RecordedPlan:
         with _database_errors():
             disabled = await self.database.read_cached(_disabled_hosts)
             peers = tuple(replace(each, draining=True) if each.id in disabled else each for each in hosts)
-            site = Site(replace(self.settings, hosts=peers), bridges_of(self.link))
+            site = PlanSettings(replace(self.settings, hosts=peers), bridges_of(self.link))
             records = await self.database.read_cached(self._reader.read)
             site = replace(site, certificates=await self._certificates(records))
         if self._last is not None and self._last[:2] == (records, site):

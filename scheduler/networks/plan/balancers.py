@@ -8,12 +8,12 @@ from functools import partial
 from scheduler.drivers.network_plan import Balancer, Interface, Listener
 from scheduler.networks.balancers import values
 from scheduler.networks.balancers.configuration import Configuration
-from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.records import PlanRecords, PlanSettings
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.records.network.balancers import ListenerRecord
 
 
-def balancer_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterator[Balancer]:
+def balancer_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) -> Iterator[Balancer]:
     """A disabled one has no listeners. A listener whose certificate can't be decrypted stays closed."""
 
     def listener(record: ListenerRecord) -> Listener:

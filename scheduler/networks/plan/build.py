@@ -16,11 +16,11 @@ from scheduler.networks.plan.balancers import balancer_parts
 from scheduler.networks.plan.groups import group_parts
 from scheduler.networks.plan.guests import metadata_parts
 from scheduler.networks.plan.networks import network_parts
-from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.records import PlanRecords, PlanSettings
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.plan.routers import router_parts
 
-BUILDERS: Final[Mapping[str, Callable[[PlanRecords, Site, Refusals], Iterable[Any]]]] = {
+BUILDERS: Final[Mapping[str, Callable[[PlanRecords, PlanSettings, Refusals], Iterable[Any]]]] = {
     "networks": network_parts,
     "groups": group_parts,
     "routers": router_parts,
@@ -30,7 +30,7 @@ BUILDERS: Final[Mapping[str, Callable[[PlanRecords, Site, Refusals], Iterable[An
 """By the field of `NetworkPlan`. Equal records must give equal parts, in the same order."""
 
 
-def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
+def build_plan(records: PlanRecords, site: PlanSettings) -> BuiltPlan:
     """No record makes it fail."""
     refusals = Refusals()
     parts = {kind: {part.id: part for part in build(records, site, refusals)} for kind, build in BUILDERS.items()}
@@ -39,7 +39,7 @@ def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
 
 
 def rebuild_plan(
-    records: PlanRecords, site: Site, old_records: PlanRecords, old_site: Site, old: BuiltPlan
+    records: PlanRecords, site: PlanSettings, old_records: PlanRecords, old_site: PlanSettings, old: BuiltPlan
 ) -> BuiltPlan:
     """Like `build_plan`. Networks and metadata are built again only where a port or a server has changed."""
     if old.problems or _common_to_ports(records, site) != _common_to_ports(old_records, old_site):
@@ -76,7 +76,7 @@ def rebuild_plan(
     return _assembled(records, site, parts, refusals, metadata_bytes, group_projects)
 
 
-def _common_to_ports(records: PlanRecords, site: Site) -> object:
+def _common_to_ports(records: PlanRecords, site: PlanSettings) -> object:
     """All that a network or a server's metadata depends on, beside its own records."""
     return records.limits, records.layout.routers, records.balancers.keys(), records.services, site.bridges
 
@@ -123,7 +123,7 @@ def _bytes_of(metadata: Mapping[str, Metadata], ids: Iterable[str]) -> int:
 
 def _assembled(
     records: PlanRecords,
-    site: Site,
+    site: PlanSettings,
     parts: Mapping[str, Any],
     refusals: Refusals,
     metadata_bytes: int,

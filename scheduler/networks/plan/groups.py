@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from scheduler.drivers.network_plan import Group
-from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.records import PlanRecords, PlanSettings
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.protection import plan_rule
 from scheduler.records.network.networks import RuleRecord
 
 
-def group_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Group]:
+def group_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) -> Iterable[Group]:
     """The groups that ports are in."""
     used, rules = records.layout.groups, records.layout.rules
     return refusals.each("", "security group", used.values(), lambda g: group_part(g.id, rules.get(g.id, ()), refusals))

@@ -13,7 +13,7 @@ from scheduler.first_boot.guest import Guest
 from scheduler.first_boot.metadata import USER_DATA, metadata_documents
 from scheduler.networks.guest_services import GuestServices
 from scheduler.networks.layout import Port, grouped
-from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.records import PlanRecords, PlanSettings
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.plan.servers import ServedServer
 from scheduler.records.compute.guest_services import GuestServicesRecord
@@ -39,7 +39,7 @@ def host_names(ports: Sequence[Port], servers: Mapping[str, ServedServer]) -> di
     }
 
 
-def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Metadata]:
+def metadata_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) -> Iterable[Metadata]:
     """None without a metadata service. If they are too large together, the projects with most lose their largest."""
 
     def part(server: ServedServer) -> Metadata:

@@ -11,7 +11,7 @@ from typing import Final
 from scheduler.drivers.network_plan import Network, Port, Route, Subnet
 from scheduler.networks import layout
 from scheduler.networks.plan.guests import host_names
-from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.records import PlanRecords, PlanSettings
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.protection import protected
 from scheduler.records.network.networks import NetworkRecord, SubnetRecord
@@ -29,7 +29,7 @@ def uplink_of(network: NetworkRecord, bridges: Mapping[str, str]) -> tuple[str, 
 
 
 def network_parts(
-    records: PlanRecords, site: Site, refusals: Refusals, unchanged: Mapping[str, Port] = MappingProxyType({})
+    records: PlanRecords, site: PlanSettings, refusals: Refusals, unchanged: Mapping[str, Port] = MappingProxyType({})
 ) -> Iterable[Network]:
     """The networks that libvirt hosts can reach. `unchanged` has earlier ports, by id, whose records are the same."""
     ids = {each.id for each in records.networks}

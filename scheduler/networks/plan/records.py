@@ -40,7 +40,7 @@ class PlanRecords:
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class PlanSettings:
     """From the settings and the hosts' reports. `bridges` has the bridge that each `pool_network` stands for."""
 
     cluster: Cluster

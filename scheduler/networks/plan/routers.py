@@ -9,14 +9,14 @@ from typing import Final
 from scheduler.drivers.network_plan import Interface, Route, Router, Translation, version_of
 from scheduler.networks.layout import Port, grouped
 from scheduler.networks.plan.networks import subnet_part
-from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.records import PlanRecords, PlanSettings
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.records.network.networks import PortForwardingRecord, RouterRecord
 
 _DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 
 
-def router_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Router]:
+def router_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) -> Iterable[Router]:
     """A router without a port has nothing to run, and is left out."""
     layout = records.layout
     if not layout.routers:

@@ -96,7 +96,7 @@ class Command(NamedTuple):
     summary: str = ""
 
 
-class Kind(NamedTuple):
+class RecordKind(NamedTuple):
     """A kind of resource, or of internal record.
 
     noun   what messages call it

@@ -69,7 +69,7 @@ async def rename_server(request: RenameServer, context: Context) -> ServerWork:
 
 @handles(RebuildServer)
 async def rebuild_server(request: RebuildServer, context: Context) -> ServerWork:
-    def work(transaction: TransactionContext) -> changes.Work:
+    def work(transaction: TransactionContext) -> changes.ServerAndTask:
         server, task = changes.rebuild_server(
             transaction, request.name, request.project, request.image, request.first_boot, request.firmware
         )

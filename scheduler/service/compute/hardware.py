@@ -8,7 +8,7 @@ from typing import Final
 from scheduler.answers.servers import ServerWork
 from scheduler.drivers.virtual_hardware import hardware_verbs, why_unfit
 from scheduler.errors import RequestError
-from scheduler.lifecycle.servers.change_operations import Work
+from scheduler.lifecycle.servers.change_operations import ServerAndTask
 from scheduler.lifecycle.servers.creation_operations import ready_iso
 from scheduler.lifecycle.servers.hardware_choice import check_cpu_mode, check_upgraded
 from scheduler.records.hardware import PLAIN, VirtualHardware
@@ -33,7 +33,7 @@ def _check_host(context: Context, server: ServerRecord, hardware: VirtualHardwar
 
 @handles(ChangeHardware)
 async def change_hardware(request: ChangeHardware, context: Context) -> ServerWork:
-    def work(transaction: TransactionContext) -> Work:
+    def work(transaction: TransactionContext) -> ServerAndTask:
         server, wanted = idle_server(transaction, request.name, request.project), request.hardware
         if wanted == PLAIN:
             raise RequestError("name the hardware that is to change, such as the disk bus")
@@ -74,7 +74,7 @@ async def update_secure_boot(request: UpdateSecureBoot, context: Context) -> tup
 
 @handles(ChangeCd)
 async def change_cd(request: ChangeCd, context: Context) -> ServerWork:
-    def work(transaction: TransactionContext) -> Work:
+    def work(transaction: TransactionContext) -> ServerAndTask:
         server = idle_server(transaction, request.name, request.project, (ServerState.ACTIVE, ServerState.STOPPED))
         image_id = ready_iso(transaction.connection, request.image, server.project).id if request.image else ""
         if not image_id and not (server.options.drivers_iso if request.drivers else server.iso):

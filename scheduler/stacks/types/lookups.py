@@ -48,7 +48,7 @@ UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class LookupTarget:
     """What a constraint refers to.
 
     request   from the project and an id, which is empty to ask for all
@@ -61,37 +61,39 @@ class Kind:
 
 
 _BALANCER_KINDS: Final = {
-    "loadbalancer": Kind("load balancer", ListBalancers),
-    "listener": Kind("listener", ListBalancers, lambda item: item.configuration.listeners),
-    "pool": Kind("load balancer pool", ListBalancers, lambda item: item.configuration.pools),
+    "loadbalancer": LookupTarget("load balancer", ListBalancers),
+    "listener": LookupTarget("listener", ListBalancers, lambda item: item.configuration.listeners),
+    "pool": LookupTarget("load balancer pool", ListBalancers, lambda item: item.configuration.pools),
 }
 KINDS: Final = {
-    "cinder.backup": Kind(
+    "cinder.backup": LookupTarget(
         "backup",
         lambda project, _: ListVolumeBackups(project),
         lambda item: [replace(item.record, name=item.notes.display_name)],
     ),
-    "cinder.snapshot": Kind(
+    "cinder.snapshot": LookupTarget(
         "snapshot", lambda project, id_: ListVolumes(project, snapshot=id_), lambda item: item.snapshots
     ),
-    "cinder.volume": Kind("volume", lambda project, id_: ShowVolume(id_, project) if id_ else ListVolumes(project)),
-    "cinder.vtype": Kind("volume type", lambda *_: ListVolumeTypes()),
-    "glance.image": Kind("image", lambda project, id_: ShowImage(id_, project) if id_ else ListImages(project)),
-    "neutron.floatingip": Kind("floating IP", ListFloatingIps),
-    "neutron.network": Kind("network", ListNetworks),
-    "neutron.port": Kind("port", lambda project, id_: ListPorts(project, id=id_)),
-    "neutron.qos_policy": Kind("QoS policy", ListQosPolicies),
-    "neutron.router": Kind("router", ListRouters),
-    "neutron.security_group": Kind(
+    "cinder.volume": LookupTarget(
+        "volume", lambda project, id_: ShowVolume(id_, project) if id_ else ListVolumes(project)
+    ),
+    "cinder.vtype": LookupTarget("volume type", lambda *_: ListVolumeTypes()),
+    "glance.image": LookupTarget("image", lambda project, id_: ShowImage(id_, project) if id_ else ListImages(project)),
+    "neutron.floatingip": LookupTarget("floating IP", ListFloatingIps),
+    "neutron.network": LookupTarget("network", ListNetworks),
+    "neutron.port": LookupTarget("port", lambda project, id_: ListPorts(project, id=id_)),
+    "neutron.qos_policy": LookupTarget("QoS policy", ListQosPolicies),
+    "neutron.router": LookupTarget("router", ListRouters),
+    "neutron.security_group": LookupTarget(
         "security group", lambda project, id_: ListSecurityGroups(project, "" if id_ else project, False, id_)
     ),
-    "neutron.subnet": Kind("subnet", ListSubnets),
-    "neutron.subnetpool": Kind("subnet pool", ListSubnetPools),
-    "nova.flavor": Kind("flavor", lambda *_: ListFlavors()),
-    "nova.keypair": Kind("key pair", lambda project, _: ListKeyPairs(project)),
-    "nova.network": Kind("network", ListNetworks),
-    "nova.server": Kind("server", SummarizeServers),
-    "nova.server_group": Kind("server group", ListGroups),
+    "neutron.subnet": LookupTarget("subnet", ListSubnets),
+    "neutron.subnetpool": LookupTarget("subnet pool", ListSubnetPools),
+    "nova.flavor": LookupTarget("flavor", lambda *_: ListFlavors()),
+    "nova.keypair": LookupTarget("key pair", lambda project, _: ListKeyPairs(project)),
+    "nova.network": LookupTarget("network", ListNetworks),
+    "nova.server": LookupTarget("server", SummarizeServers),
+    "nova.server_group": LookupTarget("server group", ListGroups),
     **{f"{api}.{name}": kind for api in ("octavia", "neutron.lbaas") for name, kind in _BALANCER_KINDS.items()},
 }
 

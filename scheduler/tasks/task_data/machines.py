@@ -36,7 +36,7 @@ class MachineData(TaskData):
     boot_device: str = ""
     """What its BMC was told to start the installer from."""
     earlier_served: int | None = None
-    """`Site.served_count` for the machine before that."""
+    """`MachineServices.served_count` for the machine before that."""
     sighting: str = ""
     """What is seen of a machine that is silent for long, and what to try."""
     disk_refusal: str = ""

@@ -14,14 +14,14 @@ from scheduler.xensim.model import firmware, guest, memory, storage
 from scheduler.xensim.model.allowed import is_null
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
-from scheduler.xensim.model.jobs import Steps, Work
+from scheduler.xensim.model.jobs import JobDelay, Steps
 from scheduler.xensim.model.messages import message
 from scheduler.xensim.model.pool import Call, Pool, null_or
 from scheduler.xensim.model.records import constructor_fields
 from scheduler.xensim.model.schema import words
 from scheduler.xensim.model.undo import Undo
 
-RowSteps = Generator[Work, None, Row]
+RowSteps = Generator[JobDelay, None, Row]
 PROVISION_KEY = "disks"
 ARRIVING = "import"
 """What a VM is doing whose disks are still being made."""

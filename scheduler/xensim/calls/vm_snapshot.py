@@ -10,7 +10,7 @@ from scheduler.xensim.calls.vm_power import suspend_image, take_down
 from scheduler.xensim.model import guest, storage
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
-from scheduler.xensim.model.jobs import Steps, Work
+from scheduler.xensim.model.jobs import JobDelay, Steps
 from scheduler.xensim.model.messages import message
 from scheduler.xensim.model.pool import Call
 from scheduler.xensim.model.schema import words
@@ -103,7 +103,7 @@ def revert(call: Call, snapshot: Row) -> Steps:
     pool.announce("VM_SNAPSHOT_REVERTED", "VM", vm)
 
 
-def _copy_of_memory(call: Call, snapshot: Row, undo: Undo) -> Generator[Work, None, Row | None]:
+def _copy_of_memory(call: Call, snapshot: Row, undo: Undo) -> Generator[JobDelay, None, Row | None]:
     """The suspend image of a checkpoint, once more; None for a snapshot without memory."""
     image = call.database.find("VDI", snapshot["suspend_VDI"])
     if image is None:

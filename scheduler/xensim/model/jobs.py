@@ -1,6 +1,7 @@
 """What takes time: generators that yield how long, resumed by whoever owns the clock.
 
-A message that takes time is a generator. It yields `Work` and is resumed when that time has passed; what it returns is its
+A message that takes time is a generator. It yields `JobDelay` and is resumed when that time has passed; what it
+returns is its
 result. Cancelling it, or the death of a host that it works on, throws a `Failure` in at the yield, so a `finally` or an
 `except` in the message undoes what was begun: the same code for every way to end.
 
@@ -24,7 +25,7 @@ _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class JobDelay:
     """Time that an operation takes."""
 
     seconds: float
@@ -33,14 +34,14 @@ class Work:
     cancellable: bool = True
 
 
-Steps = Generator[Work, None, Any]
+Steps = Generator[JobDelay, None, Any]
 Finish = Callable[[Any, Failure | None], None]
 
 
 class Job:
     def __init__(self, name: str, steps: Steps, finish: Finish) -> None:
         self.name = name
-        self.work: Work | None = None
+        self.work: JobDelay | None = None
         """What it waits for; None before it began and after it ended."""
         self.done = False
         self.steps = steps
@@ -49,7 +50,7 @@ class Job:
 
 class Jobs:
     def __init__(self) -> None:
-        self._heap: list[tuple[float, int, Job, Work]] = []
+        self._heap: list[tuple[float, int, Job, JobDelay]] = []
         self._order = itertools.count()
         self.now = 0.0
         """The latest time that the owner of the clock told."""

@@ -22,7 +22,7 @@ from scheduler.xensim.model.database import Database, Row
 from scheduler.xensim.model.disks import Disks
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.faults import Faults
-from scheduler.xensim.model.jobs import Job, Jobs, Steps, Work
+from scheduler.xensim.model.jobs import Job, JobDelay, Jobs, Steps
 from scheduler.xensim.model.latency import Latencies
 from scheduler.xensim.model.schema import NULL, Stamp
 from scheduler.xensim.model.screen import Screen
@@ -151,7 +151,7 @@ class Pool:
         """Do something when a time has passed, on nobody's behalf."""
 
         def steps() -> Steps:
-            yield Work(seconds)
+            yield JobDelay(seconds)
             action()
 
         return self.jobs.start("later", steps(), lambda _result, _failure: None)
@@ -219,7 +219,7 @@ class Call:
         slices = SLICES if seconds >= 1.0 or to is not None else 1
         begin = self.reached
         for index in range(slices):
-            yield Work(seconds / slices, references, cancellable)
+            yield JobDelay(seconds / slices, references, cancellable)
             if to is not None:
                 self.progress(begin + (to - begin) * (index + 1) / slices)
 

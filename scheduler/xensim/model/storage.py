@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
-from scheduler.xensim.model.jobs import Steps, Work
+from scheduler.xensim.model.jobs import JobDelay, Steps
 
 if TYPE_CHECKING:
     from scheduler.xensim.model.pool import Pool
@@ -26,7 +26,7 @@ SIZE_MAX_BYTES: Final = 2040 << 30
 CHAIN_MAX: Final = 30
 """Disks in the longest chain (SM, `vhdutil.py`, `MAX_CHAIN_SIZE`)."""
 _METADATA_NAMESPACE: Final = uuid.UUID("e93e0639-2bdb-4a59-8b46-352b3f408c19")
-_COPY_PAUSE: Final = Work(0.0005)
+_COPY_PAUSE: Final = JobDelay(0.0005)
 _COPY_SLICE_BYTES: Final = 32 << 20
 
 

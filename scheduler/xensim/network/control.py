@@ -18,13 +18,13 @@ from scheduler.xensim.model.pool import Account, Pool
 from scheduler.xensim.model.roles import ROLES
 from scheduler.xensim.network.consoles import screen_of
 from scheduler.xensim.network.http import Exchange, Refused
-from scheduler.xensim.site import Settles, Site
+from scheduler.xensim.site import Settles, SimulatedPools
 
 PREFIX: Final = "/_sim"
 _SETTINGS: Final = frozenset({"latency", "live_lag_s", "brand"})
 
 
-async def handle(site: Site, server: Settles, exchange: Exchange) -> None:
+async def handle(site: SimulatedPools, server: Settles, exchange: Exchange) -> None:
     """Answer a request below the prefix. Raises Refused."""
     parts = [part for part in exchange.path.removeprefix(PREFIX).split("/") if part]
     wish = await _wish(exchange)
@@ -46,7 +46,7 @@ async def _wish(exchange: Exchange) -> dict[str, Any]:
     return wish
 
 
-def _route(site: Site, method: str, parts: list[str], wish: dict[str, Any]) -> Any:
+def _route(site: SimulatedPools, method: str, parts: list[str], wish: dict[str, Any]) -> Any:
     match method, parts:
         case "GET", []:
             return describe(site)
@@ -75,7 +75,7 @@ def _route(site: Site, method: str, parts: list[str], wish: dict[str, Any]) -> A
     raise Refused(404, f"nothing at {method} {PREFIX}/{'/'.join(parts)}")
 
 
-def describe(site: Site) -> dict[str, Any]:
+def describe(site: SimulatedPools) -> dict[str, Any]:
     return {
         "pools": [
             {
@@ -102,21 +102,21 @@ def describe(site: Site) -> dict[str, Any]:
     }
 
 
-def _screen(site: Site, name: str) -> dict[str, Any]:
+def _screen(site: SimulatedPools, name: str) -> dict[str, Any]:
     """What a running VM shows, and what was typed at its console."""
     pool, vm = _running_vm(site, name)
     screen = screen_of(pool, vm)
     return {"vm": vm.uuid, "lines": screen.lines, "typed": screen.typed}
 
 
-def _write_xenstore(site: Site, name: str, wish: dict[str, Any]) -> dict[str, bool]:
+def _write_xenstore(site: SimulatedPools, name: str, wish: dict[str, Any]) -> dict[str, bool]:
     path, value = wish.get("path"), wish.get("value")
     if not isinstance(path, str) or not isinstance(value, str):
         raise Refused(400, '"path" and "value" are needed, as text')
     return {"written": guest.write_xenstore(*_running_vm(site, name), path, value)}
 
 
-def _running_vm(site: Site, name: str) -> tuple[Pool, Row]:
+def _running_vm(site: SimulatedPools, name: str) -> tuple[Pool, Row]:
     for pool in site.pools:
         for vm in pool.database.rows("VM"):
             if name in (vm.uuid, vm["name_label"], vm.ref) and vm["power_state"] == "Running":
@@ -124,11 +124,11 @@ def _running_vm(site: Site, name: str) -> tuple[Pool, Row]:
     raise Refused(404, f"no running VM has the UUID or name {name!r}")
 
 
-def _faults(site: Site) -> list[dict[str, Any]]:
+def _faults(site: SimulatedPools) -> list[dict[str, Any]]:
     return [{"pool": pool.name, **rule.as_dict()} for pool in site.pools for rule in pool.faults.rules]
 
 
-def _pools(site: Site, name: Any) -> list[Pool]:
+def _pools(site: SimulatedPools, name: Any) -> list[Pool]:
     if name is None:
         return list(site.pools)
     found = [pool for pool in site.pools if name in (pool.name, pool.row.uuid)]
@@ -137,7 +137,7 @@ def _pools(site: Site, name: Any) -> list[Pool]:
     return found
 
 
-def _order(site: Site, wish: dict[str, Any]) -> Any:
+def _order(site: SimulatedPools, wish: dict[str, Any]) -> Any:
     pools = _pools(site, wish.pop("pool", None))
     try:
         return [{"pool": pool.name, **pool.faults.order(wish).as_dict()} for pool in pools]
@@ -153,7 +153,7 @@ def _number(rest: list[str]) -> int | None:
     return int(rest[0])
 
 
-def _to_host(site: Site, name: str, what: str) -> Any:
+def _to_host(site: SimulatedPools, name: str, what: str) -> Any:
     found = site.find_host(name)
     if found is None:
         raise Refused(404, f"no host has the UUID, name or address {name!r}")
@@ -169,7 +169,7 @@ def _to_host(site: Site, name: str, what: str) -> Any:
     return {"host": host["name_label"], "done": what}
 
 
-def _set_user(site: Site, wish: dict[str, Any]) -> Any:
+def _set_user(site: SimulatedPools, wish: dict[str, Any]) -> Any:
     """Add a user with a role, or change one; without a role, change the superuser's password."""
     name, password, role = wish.get("name"), wish.get("password"), wish.get("role")
     if not isinstance(name, str) or not isinstance(password, str):
@@ -184,7 +184,7 @@ def _set_user(site: Site, wish: dict[str, Any]) -> Any:
     return {"user": name, "role": role}
 
 
-def _set(site: Site, wish: dict[str, Any]) -> Any:
+def _set(site: SimulatedPools, wish: dict[str, Any]) -> Any:
     pools = _pools(site, wish.pop("pool", None))
     if unknown := set(wish) - _SETTINGS:
         raise Refused(400, f"unknown settings {sorted(unknown)}; there are {sorted(_SETTINGS)}")

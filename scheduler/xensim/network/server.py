@@ -26,7 +26,7 @@ from scheduler.xensim.network.certificate import HostCertificates
 from scheduler.xensim.network.http import Cut, Exchange, Refused, serve_stream
 from scheduler.xensim.network.nbd import NbdServer
 from scheduler.xensim.saved import CannotSave
-from scheduler.xensim.site import Site
+from scheduler.xensim.site import SimulatedPools
 from scheduler.xensim.wire import (
     BadRequest,
     MethodCall,
@@ -67,7 +67,7 @@ class _Wakeups:
 class Server:
     def __init__(
         self,
-        site: Site,
+        site: SimulatedPools,
         *,
         clock: Callable[[], float] = time.time,
         note: Callable[[], None] = lambda: None,

@@ -19,7 +19,7 @@ from storage_node.device.files.log_writer import ZERO_STEP_BYTES
 from storage_node.device.upkeep.checkpoint import Checkpoint
 from storage_node.device.upkeep.compaction import Compaction, Move, Pacer
 from storage_node.device.upkeep.unused_files import RemoveBlobs, SweepOrphans
-from storage_node.device.upkeep.work import Progress, SteppedWork, Steps, Work, drive
+from storage_node.device.upkeep.work import Progress, SteppedWork, Steps, UpkeepJob, drive
 from storage_node.device.writes.batch import ROOM_FOR_ALL
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ class Upkeep:
 
     # ------------------------------------------------------------------------------------------------------ what is due
 
-    def next_work(self) -> Work | None:
+    def next_work(self) -> UpkeepJob | None:
         """What is due; what was begun and not finished first."""
         if self._work is not None and not self._work.done:
             return self._work

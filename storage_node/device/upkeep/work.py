@@ -32,7 +32,7 @@ class Progress(Enum):
     DONE = "done"
 
 
-class Work(Protocol):
+class UpkeepJob(Protocol):
     """A piece of background work: a checkpoint, a compaction, clearing away. step() takes about a millisecond."""
 
     @property
@@ -82,7 +82,7 @@ class SteppedWork:
         self.done = True
 
 
-def drive(work: Work) -> None:
+def drive(work: UpkeepJob) -> None:
     """Do a piece of work that never waits for a publish, here and now."""
     while (progress := work.step()) is not Progress.DONE:
         assert progress is not Progress.WAIT

@@ -14,7 +14,7 @@ from proxy.store.bodies.rewriting import carry_out
 from proxy.store.model import Unavailable
 from proxy.store.policies.body import UNIT_BYTES
 from proxy.store.policies.repair_plan import Copy, RepairPlan
-from replicator.daemons.rebuilder import Work
+from replicator.daemons.rebuilder import RebuildMeter
 from ring.builder.new_ring import build_ring
 from ring.layouts import BODY_WEIGHT_KEY, Layout, left_without_a_zone
 from ring.moves import MoveOrders
@@ -259,7 +259,7 @@ async def test_two_nodes_that_disagree_do_not_remove_both_copies(at_once):
         async def remove(cluster, fragments, removal) -> None:
             with suppress(Unavailable):
                 plan = RepairPlan(2, 0, 1, False, False, (), (), (removal,))
-                await carry_out(cluster, plan, fragments, Work(AT_ONCE.rebuilder))
+                await carry_out(cluster, plan, fragments, RebuildMeter(AT_ONCE.rebuilder))
 
         async with trio.open_nursery() as nursery:
             for view, removal in zip(views, (copies, copies[::-1]), strict=True):

@@ -16,7 +16,7 @@ from scheduler.lifecycle.observed import recorded
 from scheduler.networks.guest_services import store_settings
 from scheduler.networks.plan.build import build_plan, rebuild_plan
 from scheduler.networks.plan.reader import PlanReader
-from scheduler.networks.plan.records import Site, read_records
+from scheduler.networks.plan.records import PlanSettings, read_records
 from scheduler.records import store
 from scheduler.records.caches.server_cache import ServerCache
 from scheduler.records.compute.first_boot import FirstBootRecord
@@ -36,7 +36,7 @@ from scheduler.records.network.networks import (
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.types import ServerRecord, ServerState
 
-SITE = Site(Cluster(), {})
+SITE = PlanSettings(Cluster(), {})
 NAMES = ("web", "db", "cache")
 
 

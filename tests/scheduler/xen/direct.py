@@ -36,7 +36,7 @@ from scheduler.xensim.model.disks import Disks
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.latency import INSTANT
 from scheduler.xensim.model.pool import Account, Pool
-from scheduler.xensim.site import Site
+from scheduler.xensim.site import SimulatedPools
 from tests.scheduler.lifecycle.world import EPOCH_S, GIB, Shelf, memory_engine
 
 CLUSTER = "c1"
@@ -54,7 +54,7 @@ def plain(value: Any) -> Any:
 class Calls:
     """One client's calls to one pool. Raises Failure."""
 
-    def __init__(self, site: Site, pool: Pool) -> None:
+    def __init__(self, site: SimulatedPools, pool: Pool) -> None:
         self._site = site
         self.pool = pool
         self._session = str(serve(pool, pool.master, "session.login_with_password", ["root", "root"], site))
@@ -91,7 +91,7 @@ class Cloud:
         self.numbers = 0
         self.engine = memory_engine()
         pools = [self._pool(folder, number) for number in (1, 2)]
-        self.site = Site(pools)
+        self.site = SimulatedPools(pools)
         claims = MemoryClaims(self.now_s)
         self.chooser = RingChooser(claims, self.now_s)
         links = {}

@@ -26,7 +26,7 @@ from scheduler.xensim.model.disks import Disks
 from scheduler.xensim.model.latency import INSTANT, Latencies
 from scheduler.xensim.model.pool import Account, Pool
 from scheduler.xensim.network.server import Server
-from scheduler.xensim.site import Site
+from scheduler.xensim.site import SimulatedPools
 
 CLUSTER = "c1"
 MIB, GIB = 1 << 20, 1 << 30
@@ -52,7 +52,7 @@ class Simulation:
     """Pools that are being served."""
 
     folder: Path
-    site: Site
+    site: SimulatedPools
     server: Server
     port: int
     scheme: str
@@ -164,7 +164,7 @@ async def simulation(
         )
         build(pool, PoolPlan(pool.name, tuple(addresses), shared_bytes=shared_bytes))
         made.append(pool)
-    site = Site(made)
+    site = SimulatedPools(made)
     server = Server(site, tls=tls)
     listeners = []
     for pool in made:

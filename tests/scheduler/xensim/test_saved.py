@@ -13,7 +13,7 @@ from scheduler.xensim.model.latency import INSTANT
 from scheduler.xensim.model.pool import Account, Pool
 from scheduler.xensim.run import BadSetting, Settings, listen, make_server
 from scheduler.xensim.saved import SNAPSHOT, Keeper, Unreadable
-from scheduler.xensim.site import Site
+from scheduler.xensim.site import SimulatedPools
 from tests.scheduler.xensim.world import World
 
 
@@ -108,7 +108,7 @@ def test_what_was_dead_is_dead_and_noticed(world: World, tmp_path: Path) -> None
     keeper.note()
     keeper._lock.close()
     pools = read(world, folder)
-    site = Site(pools)
+    site = SimulatedPools(pools)
     again = pools[0].database.get("host", host.ref)
     assert pools[0].is_live(again)
     with pytest.raises(Failure, match="CANNOT_CONTACT_HOST"):

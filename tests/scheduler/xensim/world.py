@@ -14,7 +14,7 @@ from scheduler.xensim.model.disks import Disks
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.latency import Latencies
 from scheduler.xensim.model.pool import Account, Pool
-from scheduler.xensim.site import Site
+from scheduler.xensim.site import SimulatedPools
 
 GIB = 1 << 30
 MIB = 1 << 20
@@ -50,7 +50,7 @@ class World:
             layout.build(pool, plan)
             refresh(pool)
             made.append(pool)
-        self.site = Site(made)
+        self.site = SimulatedPools(made)
         self.clients = [Client(self, pool) for pool in made]
 
     @property

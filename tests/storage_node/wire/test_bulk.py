@@ -18,7 +18,7 @@ from storage_node.device.device import Device
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.settings import DeviceSettings
 from storage_node.fragments import fragment_key
-from storage_node.wire.bulk import CHUNK_BYTES, BulkReader, Kind, as_bytes_view, message
+from storage_node.wire.bulk import CHUNK_BYTES, BulkMessageKind, BulkReader, as_bytes_view, message
 from storage_node.wire.client import BulkFailed, BulkRead, BulkWrite, DeviceClient, PutBlobHeader
 from storage_node.wire.connect import Opened
 from storage_node.wire.fields import BeginWrite, OpenRead
@@ -290,7 +290,7 @@ async def test_a_lost_connection_leaves_nothing(address: str, device: Device) ->
     """A sender that dies in the middle of a chunk leaves no object and no file."""
     async with serving(device, address) as server:
         sender = await knock(address, Purpose.BULK)
-        await send_all(sender.transport, message(1, Kind.BEGIN_WRITE, BeginWrite()))
+        await send_all(sender.transport, message(1, BulkMessageKind.BEGIN_WRITE, BeginWrite()))
         for _ in range(4):
             await send_all(sender.transport, raw_header(BIG[:CHUNK_BYTES]) + BIG[:CHUNK_BYTES])
         await send_all(sender.transport, raw_header(BIG[:CHUNK_BYTES]) + BIG[:1000])
@@ -467,9 +467,9 @@ async def test_a_chunk_damaged_in_transit_is_not_stored(address: str, device: De
     """A wrong checksum on the wire ends the connection, and the write with it."""
     async with serving(device, address) as server:
         sender = await knock(address, Purpose.BULK)
-        await send_all(sender.transport, message(1, Kind.BEGIN_WRITE, BeginWrite()))
+        await send_all(sender.transport, message(1, BulkMessageKind.BEGIN_WRITE, BeginWrite()))
         await send_all(sender.transport, raw_header(BIG[:1000]) + BIG[1:1001])
-        await send_all(sender.transport, message(1, Kind.COMMIT, header()))
+        await send_all(sender.transport, message(1, BulkMessageKind.COMMIT, header()))
         await until(lambda: server.statistics().broken == 1)
         assert is_missing(device)
         sender.transport.close()
@@ -478,12 +478,13 @@ async def test_a_chunk_damaged_in_transit_is_not_stored(address: str, device: De
 NONSENSE = [
     raw_header(b"data") + b"data",
     frame(b"\xc1"),
-    message(1, Kind.COMMIT, PutBlobHeader(b"h" * 16, b"/k", 1, b"")),
-    message(1, Kind.END, (0, "")),
-    message(1, Kind.BEGIN_WRITE, (1,)),
-    message(1, Kind.BEGIN_WRITE, ()) + message(1, Kind.BEGIN_WRITE, ()),
-    message(1, Kind.BEGIN_WRITE, ()) + message(2, Kind.COMMIT, PutBlobHeader(b"h" * 16, b"/k", 1, b"")),
-    message(1, Kind.READ, OpenRead(b"h" * 16, b"/k", None, -1, None)),
+    message(1, BulkMessageKind.COMMIT, PutBlobHeader(b"h" * 16, b"/k", 1, b"")),
+    message(1, BulkMessageKind.END, (0, "")),
+    message(1, BulkMessageKind.BEGIN_WRITE, (1,)),
+    message(1, BulkMessageKind.BEGIN_WRITE, ()) + message(1, BulkMessageKind.BEGIN_WRITE, ()),
+    message(1, BulkMessageKind.BEGIN_WRITE, ())
+    + message(2, BulkMessageKind.COMMIT, PutBlobHeader(b"h" * 16, b"/k", 1, b"")),
+    message(1, BulkMessageKind.READ, OpenRead(b"h" * 16, b"/k", None, -1, None)),
     b"\xff" * 100,
 ]
 
@@ -504,9 +505,9 @@ async def test_nonsense_ends_the_connection_alone(address: str, device: Device) 
     [
         b"\xff" * 100,
         frame(b"\xc1"),
-        message(7, Kind.OPENED, Found(0)),
-        message(1, Kind.END, (0, "")),
-        message(1, Kind.OPENED, Found(Status.FOUND)),
+        message(7, BulkMessageKind.OPENED, Found(0)),
+        message(1, BulkMessageKind.END, (0, "")),
+        message(1, BulkMessageKind.OPENED, Found(Status.FOUND)),
         raw_header(b"data") + b"data",
     ],
 )
@@ -529,7 +530,7 @@ async def test_a_stalled_upload_is_cut_off(
     """A sender that stops in the middle does not keep a file and a connection for ever."""
     async with serving(device, address, housekeeping=False) as server:
         sender = await knock(address, Purpose.BULK)
-        await send_all(sender.transport, message(1, Kind.BEGIN_WRITE, BeginWrite()))
+        await send_all(sender.transport, message(1, BulkMessageKind.BEGIN_WRITE, BeginWrite()))
         await send_all(sender.transport, raw_header(BIG[:CHUNK_BYTES]) + BIG[:CHUNK_BYTES])
         await trio.sleep(35)
         assert server.statistics().bulk_connections == 0

@@ -76,7 +76,7 @@ async def _unchanged(visit: Visit, routes: Mapping[str, Route], page: Page) -> P
     return page
 
 
-class Site:
+class ConsoleApp:
     """The console of one cluster, as an ASGI application. Each page of a handler passes through `finish`."""
 
     def __init__(self, backend: Backend, routes: Iterable[Route], finish: Finish = _unchanged) -> None:

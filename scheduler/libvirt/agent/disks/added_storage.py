@@ -42,7 +42,7 @@ log = structlog.get_logger("scheduler.agent")
 
 
 @dataclass(frozen=True)
-class Kind:
+class StorageBackend:
     """`open` does no I/O. `probe` answers `ProbeStorage`."""
 
     open: Callable[[Host, Definition, Path], Storage]
@@ -77,7 +77,7 @@ def _see_directory(call: ProbeStorage, group: int | None) -> str:
     return found.uuid
 
 
-def _network_kind(kind: type[NetworkStorage]) -> Kind:
+def _network_kind(kind: type[NetworkStorage]) -> StorageBackend:
     async def probe(host: Host, call: ProbeStorage) -> str:
         storage = kind(host, call.definition, _secret_file(host, call.definition))
         try:
@@ -85,12 +85,12 @@ def _network_kind(kind: type[NetworkStorage]) -> Kind:
         finally:
             await storage.close()
 
-    return Kind(kind, probe)
+    return StorageBackend(kind, probe)
 
 
 KINDS: Final = {
-    StorageKind.DIRECTORY: Kind(_open_directory, _probe_directory),
-    StorageKind.SHARED: Kind(_open_directory, _probe_directory),
+    StorageKind.DIRECTORY: StorageBackend(_open_directory, _probe_directory),
+    StorageKind.SHARED: StorageBackend(_open_directory, _probe_directory),
     StorageKind.ISCSI: _network_kind(IscsiStorage),
     StorageKind.CEPH: _network_kind(CephStorage),
 }

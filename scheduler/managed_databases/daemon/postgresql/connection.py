@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from scheduler.managed_databases.daemon.errors import GuestError, Kind, SqlError
+from scheduler.managed_databases.daemon.errors import GuestError, RefusalKind, SqlError
 from scheduler.managed_databases.daemon.machine import Machine
 
 SUPERUSER: Final = "postgres"
@@ -35,7 +35,7 @@ SESSION: Final = {
     "pg_stat_statements.track": "none",  # it would keep the verifiers of passwords
 }
 """These override what the instance's settings or a database's owner have chosen."""
-_KINDS: Final[dict[str, Kind]] = {
+_KINDS: Final[dict[str, RefusalKind]] = {
     "42710": "exists",
     "42P04": "exists",
     "3D000": "missing",

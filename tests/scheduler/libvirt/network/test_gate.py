@@ -17,7 +17,7 @@ from scheduler.libvirt.network.gate import CLOSED, Gate, set_gates
 from scheduler.libvirt.network.leases.gates import Gates
 from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.parts import Place
-from scheduler.libvirt.network.sites import Site
+from scheduler.libvirt.network.sites import NetworkNamespace
 from tests.support.network_hosts import Machine, needs_network_hosts
 from tests.support.waiting import until
 
@@ -89,7 +89,7 @@ def test_a_gate_opens_again_when_its_lease_returns(gated: Gated, tmp_path: Path,
     """The namespace was not removed in between. A router that the plan has changed meanwhile waits for its set-up."""
     router = Router("edge")
     switch = Switch(tmp_path, None, "host", NetworkPlan(routers={"edge": replace(router, snat=not is_changed)}), {})
-    switch.sites["edge"] = Site(Place(gated.namespace, tmp_path, None), (), ())
+    switch.sites["edge"] = NetworkNamespace(Place(gated.namespace, tmp_path, None), (), ())
     gates = Gates(switch)
     gates.leases = {"edge": math.inf}
     trio.run(gates.adopt, "edge")

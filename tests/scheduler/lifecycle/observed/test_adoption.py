@@ -10,7 +10,7 @@ from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PowerState, Vm
 from scheduler.lifecycle.adoption import takeover_operations
 from scheduler.lifecycle.adoption.takeover_operations import Found
 from scheduler.lifecycle.observed import repair
-from scheduler.lifecycle.observed.reconcile import Kind, foreign
+from scheduler.lifecycle.observed.reconcile import DifferenceKind, foreign
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.servers import server_operations
@@ -112,7 +112,7 @@ def test_of_two_that_claim_to_be_a_server_neither_is_touched() -> None:
         await looked(*world.tools())
         tools, _ = world.tools()
         found = await repair.compare(tools, pause_s=0.1)
-        [unclear] = [each for each in found if each.kind is Kind.AMBIGUOUS]
+        [unclear] = [each for each in found if each.kind is DifferenceKind.AMBIGUOUS]
         assert uuid in unclear.text
         assert "backup" in unclear.text
         await repair.repair(tools, found)
@@ -203,7 +203,7 @@ def test_a_restored_backup_takes_the_place_of_a_lost_server() -> None:
         await looked(*world.tools())
         tools, _ = world.tools()
         [lost] = await repair.compare(tools, pause_s=0.1)
-        assert lost.kind is Kind.SERVER_WITHOUT_VM
+        assert lost.kind is DifferenceKind.SERVER_WITHOUT_VM
         assert "restored" in lost.text
         await repair.repair(tools, [lost])
         assert pool.vms["restored"].server_id == ""

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from scheduler.drivers.hypervisor import PowerState
 from scheduler.lifecycle.observed import repair
-from scheduler.lifecycle.observed.reconcile import Difference, Kind
+from scheduler.lifecycle.observed.reconcile import Difference, DifferenceKind
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare
 from scheduler.records import store
@@ -123,19 +123,19 @@ def attachment(world: World) -> None:
         store.change(connection, VolumeRecord, world.volume("data").id, server_id=world.server("first").id)
 
 
-CASES: dict[Callable[[World], None], set[Kind]] = {
-    vm_without_server: {Kind.VM_WITHOUT_SERVER, Kind.CLAIM_WITHOUT_OWNER},
-    server_without_vm: {Kind.SERVER_WITHOUT_VM},
-    twin: {Kind.TWIN_VM},
-    leftover: {Kind.UNFINISHED},
-    moved: {Kind.MOVED},
-    power: {Kind.POWER},
-    claim_without_owner: {Kind.CLAIM_WITHOUT_OWNER},
-    server_without_claim: {Kind.SERVER_WITHOUT_CLAIM},
-    disk_without_volume: {Kind.DISK_WITHOUT_VOLUME, Kind.CLAIM_WITHOUT_OWNER},
-    volume_without_disk: {Kind.VOLUME_WITHOUT_DISK},
-    volume_without_claim: {Kind.VOLUME_WITHOUT_CLAIM},
-    attachment: {Kind.ATTACHMENT},
+CASES: dict[Callable[[World], None], set[DifferenceKind]] = {
+    vm_without_server: {DifferenceKind.VM_WITHOUT_SERVER, DifferenceKind.CLAIM_WITHOUT_OWNER},
+    server_without_vm: {DifferenceKind.SERVER_WITHOUT_VM},
+    twin: {DifferenceKind.TWIN_VM},
+    leftover: {DifferenceKind.UNFINISHED},
+    moved: {DifferenceKind.MOVED},
+    power: {DifferenceKind.POWER},
+    claim_without_owner: {DifferenceKind.CLAIM_WITHOUT_OWNER},
+    server_without_claim: {DifferenceKind.SERVER_WITHOUT_CLAIM},
+    disk_without_volume: {DifferenceKind.DISK_WITHOUT_VOLUME, DifferenceKind.CLAIM_WITHOUT_OWNER},
+    volume_without_disk: {DifferenceKind.VOLUME_WITHOUT_DISK},
+    volume_without_claim: {DifferenceKind.VOLUME_WITHOUT_CLAIM},
+    attachment: {DifferenceKind.ATTACHMENT},
 }
 
 

@@ -12,7 +12,7 @@ import pytest
 from storage_node.device.device import Device, PutBlob
 from storage_node.device.settings import KIB, DeviceSettings
 from storage_node.device.upkeep.compaction import Pacer
-from storage_node.device.upkeep.work import Progress, SteppedWork, Steps, Work, Worker, drive
+from storage_node.device.upkeep.work import Progress, SteppedWork, Steps, UpkeepJob, Worker, drive
 from storage_node.wire.operations import (
     DeleteObject,
     Found,
@@ -55,7 +55,7 @@ def found(device: Device, number: int) -> bool:
     return answer.status == Status.FOUND and answer.data is not None
 
 
-def next_of(device: Device, name: str) -> Work | None:
+def next_of(device: Device, name: str) -> UpkeepJob | None:
     """The next work, after everything that is more urgent."""
     while (work := device.next_work()) is not None and work.name != name:
         drive(work)
