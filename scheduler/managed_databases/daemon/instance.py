@@ -75,7 +75,7 @@ class Instance:
         self._applied: Configure | None = None
         self._failed_source: Source | None = None
         self._failed_preparation_count = 0
-        self._wishes: list[tuple[JobKind, Event]] = []
+        self._job_requests: list[tuple[JobKind, Event]] = []
         self._wake_engine, self._wake_backups = Event(), Event()
 
     def start(self) -> None:
@@ -85,7 +85,7 @@ class Instance:
             (self._back_up, self._wake_backups),
             (self._write_moment, Event()),
             (self._maintain_volume, Event()),
-            (self._tidy, Event()),
+            (self._finish_leftover_work, Event()),
         ):
             Thread(target=self._repeat, args=(step, wake), daemon=True).start()
 
@@ -133,11 +133,11 @@ class Instance:
                 delay_s, last_error = POLL_S, ""
             except Exception as error:  # whatever it is, the instance must stay supervised
                 if self._is_mounted and str(error) != last_error and not self._machine.stopping.is_set():
-                    self._log.say(last_error := str(error))
+                    self._log.write(last_error := str(error))
                 delay_s = min(2 * delay_s, RETRY_S_MAX)
             wake.wait(delay_s)
 
-    def _set(self, **changes: Any) -> None:
+    def _update_status(self, **changes: Any) -> None:
         with self._changed:
             self._status = replace(self._status, **changes)
             self._changed.notify_all()
@@ -148,12 +148,12 @@ class Instance:
                 if step_s < 0:
                     self._backups.note_step_back()
                 time.clock_settime(time.CLOCK_REALTIME, time.time() + step_s)
-            self._changed.wait_for(lambda: self._token() != call.seen, min(call.wait_s, WAIT_S_MAX))
-            status = replace(self._status, token=self._token(), jobs=self._jobs.latest())
+            self._changed.wait_for(lambda: self._status_token() != call.seen, min(call.wait_s, WAIT_S_MAX))
+            status = replace(self._status, token=self._status_token(), jobs=self._jobs.latest())
         if status.phase in _UP:
             try:
-                status = self._server.with_figures(status)
-                self._set(version=status.version, has_root=status.has_root, data_bytes=status.data_bytes)
+                status = self._server.with_statistics(status)
+                self._update_status(version=status.version, has_root=status.has_root, data_bytes=status.data_bytes)
             except GuestError as error:
                 status = replace(status, error=str(error))
         capacity_bytes, used_bytes = self._volume.usage() if self._is_mounted else (0, 0)
@@ -167,7 +167,7 @@ class Instance:
             holes=self._backups.holes.closed() if self._is_mounted else (),
         )
 
-    def _token(self) -> str:
+    def _status_token(self) -> str:
         status, jobs = self._status, [(job.id, job.state) for job in self._jobs.latest()]
         return f"{zlib.crc32(repr((status.phase, status.digest, status.activity, status.disk_bytes, jobs)).encode()):x}"
 
@@ -186,16 +186,18 @@ class Instance:
 
     def _supervise(self) -> None:
         with self._changed:
-            wishes, self._wishes, wanted = self._wishes, [], self._wanted
+            wishes, self._job_requests, wanted = self._job_requests, [], self._wanted
         try:
             if self._is_mounted or self._mount(wanted):
                 wanted = wanted or self._saved
                 self._converge(wanted, {kind for kind, _ in wishes})
         except Exception as error:
             if self._status.phase in _UP and self._server.is_running:
-                self._set(error=str(error))
+                self._update_status(error=str(error))
             else:
-                self._set(phase=Phase.FAILED, error=str(error), activity="", digest=wanted.digest if wanted else "")
+                self._update_status(
+                    phase=Phase.FAILED, error=str(error), activity="", digest=wanted.digest if wanted else ""
+                )
             raise
         finally:
             for _, done in wishes:
@@ -206,11 +208,11 @@ class Instance:
         device = self._volume.find(wanted.volume_id if wanted else "")
         if device is None:
             phase, activity = (Phase.STARTING, "waiting for the volume") if wanted else (Phase.UNCONFIGURED, "")
-            self._set(phase=phase, activity=activity)
+            self._update_status(phase=phase, activity=activity)
             return False
         is_new_mount = not machine.volume.is_mount()
         if not self._volume.mount(device, may_format=bool(wanted and wanted.source)):
-            self._set(phase=Phase.UNCONFIGURED, activity="", digest=wanted.digest if wanted else "")
+            self._update_status(phase=Phase.UNCONFIGURED, activity="", digest=wanted.digest if wanted else "")
             return False
         if is_new_mount:
             self._server.forget_last_boot()
@@ -218,12 +220,12 @@ class Instance:
         if self._saved_file.exists():
             self._saved = wire.decode(Configure, json.loads(self._saved_file.read_bytes()))
         self._is_mounted = True
-        self._set(has_data=machine.data.exists(), disk_bytes=self._volume.size_bytes)
+        self._update_status(has_data=machine.data.exists(), disk_bytes=self._volume.size_bytes)
         return True
 
     def _converge(self, wanted: Configure | None, wishes: set[JobKind]) -> None:
         if wanted is None:
-            self._set(phase=Phase.UNCONFIGURED)
+            self._update_status(phase=Phase.UNCONFIGURED)
             return
         if wanted != self._saved:
             self._check_identity(wanted)
@@ -247,13 +249,15 @@ class Instance:
             self._backups.configure(wanted)
             needs_restart, error = self._server.reload(wanted)
             self._applied = wanted
-            self._set(digest=wanted.digest, needs_restart=needs_restart, error=error)
+            self._update_status(digest=wanted.digest, needs_restart=needs_restart, error=error)
             self._wake_backups.set()
 
     def _start_engine(self, wanted: Configure, phase: Phase) -> None:
         # A start that is repeated stays FAILED until it succeeds.
         if self._status.phase is not Phase.FAILED or self._status.digest != wanted.digest:
-            self._set(phase=Phase.STARTING, digest=wanted.digest, activity="starting", error="", needs_restart=False)
+            self._update_status(
+                phase=Phase.STARTING, digest=wanted.digest, activity="starting", error="", needs_restart=False
+            )
         self._server.stop()
         self._volume.keep_reserve(is_starting=True)
         self._backups.configure(wanted)
@@ -266,45 +270,45 @@ class Instance:
             raise
         self._contents.close_system_databases()
         self._applied = wanted
-        self._set(phase=phase, activity="", error="")
+        self._update_status(phase=phase, activity="", error="")
         self._wake_backups.set()
 
     def _prepare(self, wanted: Configure) -> bool:
         """Returns whether there is data now."""
         machine, source = self._machine, wanted.source
         if source is None:
-            self._set(phase=Phase.UNCONFIGURED, digest=wanted.digest, activity="", error="")
+            self._update_status(phase=Phase.UNCONFIGURED, digest=wanted.digest, activity="", error="")
             return False
         if source == self._failed_source:
-            self._set(digest=wanted.digest)
+            self._update_status(digest=wanted.digest)
             return False
-        self._set(phase=Phase.PREPARING, digest=wanted.digest)
-        if not self._reaches(wanted, source):
+        self._update_status(phase=Phase.PREPARING, digest=wanted.digest)
+        if not self._can_reach_source(wanted, source):
             return False
         try:
             if machine.scratch.exists():
                 shutil.rmtree(machine.scratch)
             machine.make_folder(machine.scratch)
             preparation.prepare(
-                machine, self._server, source, lambda words: self._set(activity=words, error=""), self._log
+                machine, self._server, source, lambda words: self._update_status(activity=words, error=""), self._log
             )
             machine.run("sync", "-f", machine.scratch)
         except (GuestError, OSError) as error:
-            self._log.say(str(error))
-            self._failed_preparation_count += self._reaches(wanted, source)
+            self._log.write(str(error))
+            self._failed_preparation_count += self._can_reach_source(wanted, source)
             if self._failed_preparation_count < PREPARATION_COUNT_MAX:
                 return False
             self._failed_source, self._failed_preparation_count = source, 0
             raise
         rename(machine.scratch, machine.data)
-        self._set(has_data=True)
+        self._update_status(has_data=True)
         return True
 
-    def _reaches(self, wanted: Configure, source: Source) -> bool:
+    def _can_reach_source(self, wanted: Configure, source: Source) -> bool:
         try:
             preparation.check_source(self._machine, wanted.store, source)
         except GuestError as error:
-            self._set(activity="waiting for the object store", error=str(error))
+            self._update_status(activity="waiting for the object store", error=str(error))
             return False
         return True
 
@@ -314,13 +318,13 @@ class Instance:
             self._log.trim()
             self._volume.grow()
             if self._volume.size_bytes != self._status.disk_bytes:
-                self._set(disk_bytes=self._volume.size_bytes)
+                self._update_status(disk_bytes=self._volume.size_bytes)
                 self._wake_engine.set()  # it may have failed for lack of space
 
-    def _tidy(self) -> None:
+    def _finish_leftover_work(self) -> None:
         if self._status.phase is Phase.RUNNING:
             self._transfers.clean_up_if_due()
-            self._contents.share_the_rest()
+            self._contents.resume_sharing()
 
     def _back_up(self) -> None:
         if self._status.phase is Phase.RUNNING and (applied := self._applied) and applied.bucket:
@@ -337,7 +341,7 @@ class Instance:
     def _run_job(self, call: StartJob) -> Job:
         # One round of the supervisor comes first: it ends a start, and applies the last `Configure`.
         with self._changed:
-            self._wishes.append((call.kind, done := Event()))
+            self._job_requests.append((call.kind, done := Event()))
         self._wake_engine.set()
         done.wait()
         self._check_up()

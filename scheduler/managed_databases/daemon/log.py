@@ -44,7 +44,7 @@ class Log:
     def open(self) -> IO[bytes]:
         return open(os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab", buffering=0)
 
-    def say(self, text: str) -> None:
+    def write(self, text: str) -> None:
         with suppress(OSError), self.open() as file:
             file.write(
                 time.strftime("%F %T UTC ringstead: ", time.gmtime()).encode() + f"{text}\n".encode(errors="replace")

@@ -50,11 +50,14 @@ class Backups:
         self._machine, self._log = machine, log
         self.repository = Repository(machine, "own")
         self._backing_up, self._archiving = RLock(), RLock()
-        self._stepped_file, self._statuses = machine.volume / "stepped-back", machine.data / "pg_wal/archive_status"
+        self._stepped_file, self._archive_status = (
+            machine.volume / "stepped-back",
+            machine.data / "pg_wal/archive_status",
+        )
         self._awaited_segment = self._failed_backup_segment = ""
         self._moment_due_s = self._check_due_s = 0.0
-        self._needs_full = self._is_doubted = False
-        self._sound_s = 0.0
+        self._needs_full = self._needs_reopening = False
+        self._verified_moment_s = 0.0
         self.holes = Holes(machine.volume / "holes.json")
         self.known: tuple[Backup, ...] = ()
         self.archive_error = self.backup_error = ""
@@ -69,23 +72,23 @@ class Backups:
 
     def archive_without_engine(self) -> None:
         """Makes room for recovery: the engine archives and removes its log only after that."""
-        log = self._statuses.parent
-        for name in self._waiting():
+        log = self._archive_status.parent
+        for name in self._unarchived_files():
             if (log / name).exists():
                 self.repository.run("archive-push", str(log / name))
-            (self._statuses / f"{name}.ready").rename(self._statuses / f"{name}.done")
+            (self._archive_status / f"{name}.ready").rename(self._archive_status / f"{name}.done")
         control = self._machine.run("pg_controldata", self._machine.data)
         if "WARNING" not in control and (needed := re.search(r"REDO WAL file: +(\w{24})", control)):
-            for done in self._statuses.glob("?" * 24 + ".done"):
+            for done in self._archive_status.glob("?" * 24 + ".done"):
                 if done.stem < needed[1]:
                     (log / done.stem).unlink(missing_ok=True)
                     done.unlink()
 
     def back_up_if_due(self, every_s: float) -> None:
         with self._backing_up:
-            self._open()
+            self._open_repository()
             if not self.known or self._needs_full or time.time() - self.known[-1].ended_s >= every_s:
-                if self._is_waiting(self._failed_backup_segment):
+                if self._is_unarchived(self._failed_backup_segment):
                     raise GuestError("the last backup has failed, and the next waits until its log is archived")
                 self.back_up(is_full=is_full_due(self.known, time.time()))
             self.backup_error = ""
@@ -93,17 +96,17 @@ class Backups:
     def back_up(self, *, is_full: bool) -> tuple[float, int]:
         """Returns the moment after the backup, and the bytes that it has stored."""
         with self._backing_up:
-            self._open()
+            self._open_repository()
             kind = "full" if is_full or self._needs_full or not self.known else "incr"
             try:
                 self._machine.run(*self.repository.command("backup", f"--type={kind}"), niceness=10)
             except ProgramError as error:
-                self._failed_backup_segment = max(self._waiting(), default="")
+                self._failed_backup_segment = max(self._unarchived_files(), default="")
                 if error.code in DAMAGE_CODES:
-                    self._needs_full = self._is_doubted = True
+                    self._needs_full = self._needs_reopening = True
                 raise
             self._needs_full, self.backup_error = False, ""
-            self._log.say(f"a backup has ended ({kind})")
+            self._log.write(f"a backup has ended ({kind})")
             moment_s = self.write_moment()
             stored_bytes = self.known[-1].stored_bytes
             if kind == "full" and len(self.known) > 1:
@@ -112,7 +115,7 @@ class Backups:
 
     def archive(self) -> float:
         """Writes a moment. If no base backup leads to it, it waits for one."""
-        if self._is_open() and not self._needs_full:
+        if self._is_repository_open() and not self._needs_full:
             try:
                 return self.write_moment(is_checked=True)
             except GuestError:
@@ -142,7 +145,7 @@ class Backups:
         try:
             self.known = self.repository.backups()
         except GuestError:
-            self._is_doubted = True
+            self._needs_reopening = True
             raise
         if not self.known:
             self._open_hole("the repository lost its base backups")
@@ -150,7 +153,7 @@ class Backups:
         # pgBackRest compares whole seconds, and wants a backup that ended before the target's.
         self._machine.pause(min(2, max(0, self.known[-1].ended_s + 1 - time.time())))
         with connect(self._machine) as connection:
-            if self._is_waiting(self._awaited_segment):
+            if self._is_unarchived(self._awaited_segment):
                 connection.query("SELECT pg_reload_conf()")  # wakes the archiver
                 self._await_archive(connection)
             moment = f"{time.time():.6f}"
@@ -176,32 +179,32 @@ class Backups:
             raise GuestError("the archive has lost a part of the log; a new base backup is being taken")
         pause_s = (time.monotonic() - began_s) / CHECK_SHARE_MAX
         self._check_due_s = began_s + min(pause_s, CHECK_EVERY_S_MAX)
-        self._sound_s = moment_s
+        self._verified_moment_s = moment_s
 
     def _open_hole(self, reason: str) -> None:
         """Note that the moments since the last sound one are lost. After a reboot, the repository tells that moment."""
-        if not self._sound_s:
+        if not self._verified_moment_s:
             with suppress(GuestError, ValueError):
-                self._sound_s = float(self.repository.run("repo-get", MOMENT_OBJECT))
-        if self._sound_s:
-            self.holes.open(min(self._sound_s, time.time()), reason)  # the clock may have been years ahead
+                self._verified_moment_s = float(self.repository.run("repo-get", MOMENT_OBJECT))
+        if self._verified_moment_s:
+            self.holes.open(min(self._verified_moment_s, time.time()), reason)  # the clock may have been years ahead
 
     def _has_stepped_back(self) -> bool:
         return self._stepped_file.exists() or any(each.ended_s > time.time() + 1 for each in self.known)
 
-    def _waiting(self) -> list[str]:
-        return sorted(each.stem for each in self._statuses.glob("*.ready"))
+    def _unarchived_files(self) -> list[str]:
+        return sorted(each.stem for each in self._archive_status.glob("*.ready"))
 
-    def _is_waiting(self, segment: str) -> bool:
+    def _is_unarchived(self, segment: str) -> bool:
         """Whether this segment or an earlier one is not archived yet."""
-        return any(name[:24] <= segment for name in self._waiting())
+        return any(name[:24] <= segment for name in self._unarchived_files())
 
     def _await_archive(self, connection: Connection) -> None:
         failures = "SELECT failed_count FROM pg_stat_get_archiver()"
         # One failure can be that of an attempt from before.
         tolerated = int(connection.column(failures)[0]) + 1
         oldest, give_up_s = "", 0.0
-        while (waiting := self._waiting()) and waiting[0][:24] <= self._awaited_segment:
+        while (waiting := self._unarchived_files()) and waiting[0][:24] <= self._awaited_segment:
             if waiting[0] != oldest:
                 oldest, give_up_s = waiting[0], time.monotonic() + STALL_S_MAX
             # A command that dies by a signal is not counted as a failure.
@@ -211,12 +214,12 @@ class Backups:
                 raise GuestError(f"the write-ahead log can't be archived: {reason[:500]}")
             self._machine.pause(0.25)
 
-    def _is_open(self) -> bool:
-        return bool(self.known) and not self._is_doubted and not self._has_stepped_back()
+    def _is_repository_open(self) -> bool:
+        return bool(self.known) and not self._needs_reopening and not self._has_stepped_back()
 
-    def _open(self) -> None:
+    def _open_repository(self) -> None:
         """Creates the repository, and begins it anew if it is damaged. The store keeps what this hides."""
-        if self._is_open():
+        if self._is_repository_open():
             return
         try:
             self.repository.run("stanza-create")
@@ -224,16 +227,16 @@ class Backups:
             if error.code not in DAMAGE_CODES:
                 raise
             self._open_hole("the repository was damaged")
-            self._begin_anew(f"it is damaged: {error}")
-        self.known, self._is_doubted = self.repository.backups(), False
+            self._recreate_repository(f"it is damaged: {error}")
+        self.known, self._needs_reopening = self.repository.backups(), False
         if self._has_stepped_back():
             self._open_hole("the guest's clock stepped back")
-            self._begin_anew("the clock has stepped back")
+            self._recreate_repository("the clock has stepped back")
         elif not self.known:
             self._open_hole("the repository lost its base backups")
 
-    def _begin_anew(self, reason: str) -> None:
-        self._log.say(f"the repository is begun anew, because {reason}")
+    def _recreate_repository(self, reason: str) -> None:
+        self._log.write(f"the repository is begun anew, because {reason}")
         with self._archiving:
             self.known = ()
             for folder in ("backup", "archive"):

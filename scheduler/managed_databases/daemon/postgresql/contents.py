@@ -114,7 +114,9 @@ class Contents:
             f"{'ALTER' if user.name in roles else 'CREATE'} ROLE {identifier(user.name)} LOGIN {_password(user.verifier)}"
             for user in call.users
         ]
-        creations = {each.name: creation(connection, each) for each in call.databases if each.name not in existing}
+        creations = {
+            each.name: create_statement(connection, each) for each in call.databases if each.name not in existing
+        }
         created = []
         try:
             for name, statement in creations.items():
@@ -125,13 +127,13 @@ class Contents:
                 delete_database(connection, name)
             raise
         for name in databases:
-            self._own(connection, name)
+            self._ensure_database_role(connection, name)
         connection.query("; ".join(logins))
         for user in call.users:
             for name in available.intersection(user.databases):
                 self._grant(connection, user.name, name)
 
-    def _own(self, connection: Connection, database: str) -> str:
+    def _ensure_database_role(self, connection: Connection, database: str) -> str:
         """Return the database's role. One that was made with SQL gets a role now, and its owner becomes a member."""
         if (former := _owners(connection)[database]).startswith(OWNER_PREFIX):
             return former
@@ -146,7 +148,7 @@ class Contents:
 
     def _grant(self, connection: Connection, user: str, database: str) -> None:
         """Give a user all rights in a database. Objects that are in use, or too many for one call, follow later."""
-        role = self._own(connection, database)
+        role = self._ensure_database_role(connection, database)
         with connect(self._machine, database) as inside:
             inside.query(sharing.membership(role, user))
             sharing.install_trigger(inside)
@@ -156,14 +158,14 @@ class Contents:
 
     def _revoke(self, connection: Connection, user: str, database: str) -> None:
         """Shut a user out of a database. Its objects go to the other users, unless they are in use."""
-        role = self._own(connection, database)
+        role = self._ensure_database_role(connection, database)
         connection.query(f"REVOKE {identifier(role)} FROM {identifier(user)}")
         connection.query(f"REVOKE ALL ON DATABASE {identifier(database)} FROM {identifier(user)}")
         connection.end_sessions(f"usename = {literal(user)} AND datname = {literal(database)}")
         with connect(self._machine, database) as inside:
             sharing.hand_over_objects_of(inside, user, role, self._share_until_s)
 
-    def share_the_rest(self) -> None:
+    def resume_sharing(self) -> None:
         """Go on with what a grant could not hand over. Raises GuestError while some of it is still in use."""
         in_use = []
         for reminder in self._unshared_folder.glob("*.name"):
@@ -207,7 +209,7 @@ class Contents:
             f" WHERE rolname = {literal(name)} AND (dbid = d.oid OR (dbid = 0 AND objid = d.oid)))"
         )
         # Never to the superuser: a function of the user's would then run with its rights.
-        heirs = {each: self._own(connection, each) for each in used if each in _owners(connection)}
+        heirs = {each: self._ensure_database_role(connection, each) for each in used if each in _owners(connection)}
         for database, heir in heirs.items():
             with connect(self._machine, database) as inside:
                 sharing.keep_policies_in_force(inside, name)
@@ -268,7 +270,7 @@ def databases_of(connection: Connection) -> tuple[LogicalDatabase, ...]:
     return tuple(LogicalDatabase(name, encoding, collation, int(size or 0)) for name, encoding, collation, size in rows)
 
 
-def creation(connection: Connection, database: LogicalDatabase) -> str:
+def create_statement(connection: Connection, database: LogicalDatabase) -> str:
     """Return the statement that creates a database. A language's collation comes from ICU."""
     encoding, collation = database.encoding or "UTF8", database.collation
     statement = f"CREATE DATABASE {identifier(database.name)} TEMPLATE template0 ENCODING {literal(encoding)}"

@@ -34,7 +34,7 @@ def prepare(machine: Machine, server: Server, source: Source, report: Callable[[
     try:
         if source.kind == "restore":
             for name in recovery.restore(machine, server, source.moment_s, report):
-                log.say(f"the database {name} is not restored, because it was being dropped at that moment")
+                log.write(f"the database {name} is not restored, because it was being dropped at that moment")
         elif source.kind in ("empty", "import"):
             report("creating the database")
             options = ("--data-checksums", "--no-sync", "--auth=reject", "--encoding=UTF8", f"--locale={LOCALE}")
@@ -42,14 +42,14 @@ def prepare(machine: Machine, server: Server, source: Source, report: Callable[[
             if source.kind == "import":
                 report("importing the data")
                 server.start_privately(machine.scratch, {"max_wal_size": "256MB"})
-                log.say(dumps.load(Repository(machine, "source"), source.name, _now_and_then(report)))
+                log.write(dumps.load(Repository(machine, "source"), source.name, _throttled(report)))
         else:
             raise GuestError(f"this image knows no source {source.kind!r}", "invalid")
     finally:
         server.stop()
 
 
-def _now_and_then(report: Callable[[str], None]) -> Callable[[str], None]:
+def _throttled(report: Callable[[str], None]) -> Callable[[str], None]:
     """Return a function that passes on the progress of an import, at most every few seconds."""
     due_s = time.monotonic() + REPORT_EVERY_S
 

@@ -53,7 +53,7 @@ _REASON: Final = re.compile(
     r"|LOG:  ((?:invalid value|unrecognized conf|.* is outside the valid range|.* was terminated by signal).*)"
     r"|ERROR: (\[\d+\]: .+)"
 )
-_FIGURES: Final = f"""
+_STATISTICS: Final = f"""
     SELECT current_setting('server_version'),
         (SELECT rolpassword IS NOT NULL FROM pg_authid WHERE rolname = '{SUPERUSER}'),
         (SELECT sum(pg_database_size(oid)) FROM pg_database WHERE NOT datistemplate),
@@ -151,9 +151,9 @@ class Server:
             if re.search(rb"cluster state: +shut down", control.stdout):
                 self._signal(signal.SIGQUIT)
 
-    def with_figures(self, status: Status) -> Status:
+    def with_statistics(self, status: Status) -> Status:
         with connect(self._machine, timeout_s=10) as connection:
-            ((version, has_root, size, connections, transactions),) = connection.query(_FIGURES)
+            ((version, has_root, size, connections, transactions),) = connection.query(_STATISTICS)
         return replace(
             status,
             version=version.split()[0],
@@ -173,7 +173,7 @@ class Server:
         machine.write(machine.runtime / "server.key", wanted.private_key)
         settings, remarks = startable(wanted.settings, machine.data)
         for remark in remarks:
-            self._log.say(remark)
+            self._log.write(remark)
         self._write_settings(machine.data, settings, wanted.allowed)
 
     def _write_settings(self, folder: Path, settings: Mapping[str, str], allowed: Sequence[str]) -> None:

@@ -201,15 +201,15 @@ def _run_in_batches(inside: Connection, statements: Sequence[str], until_s: floa
         batch = statements[start : start + BATCH_LENGTH]
         if time.monotonic() > until_s:
             return False
-        if _try(inside, "; ".join(batch)):
+        if _run_unless_busy(inside, "; ".join(batch)):
             continue
         for statement in batch:
-            if time.monotonic() > until_s or not _try(inside, statement):
+            if time.monotonic() > until_s or not _run_unless_busy(inside, statement):
                 is_complete = False
     return is_complete
 
 
-def _try(inside: Connection, statements: str) -> bool:
+def _run_unless_busy(inside: Connection, statements: str) -> bool:
     try:
         inside.query(f"SET LOCAL lock_timeout = {LOCK_WAIT_MS}; {statements}")
     except SqlError as error:

@@ -83,7 +83,7 @@ class Transfers:
             try:
                 result = self._load(call)
             except Exception as error:
-                self._log.say(f"an import has failed: {error}")
+                self._log.write(f"an import has failed: {error}")
                 self._may_have_leftovers = True
                 with suppress(GuestError):
                     imports.clean_up(self._machine)
@@ -91,7 +91,7 @@ class Transfers:
             finally:
                 self._import_id = ""
         for line in (result.text, *result.notes):
-            self._log.say(line)
+            self._log.write(line)
         return Job(call.id, "done", result.text, notes=result.notes[:NOTE_COUNT_MAX])
 
     def _load(self, call: StartImport) -> imports.Result:

@@ -137,7 +137,7 @@ class _ExactCopy:
         if statement.begins(ABOUT_DATABASES) and not is_needed_now:
             self._properties[database_named(statement)].append(statement)  # one could keep the loading role out
         else:
-            _run_outside(self._admin, statement)
+            _run_global(self._admin, statement)
 
     def is_worth_a_database(self, database: str | None, statement: Statement) -> bool:
         return True
@@ -163,14 +163,14 @@ class _ExactCopy:
                 # Its comment and settings are in its own encoding.
                 inside.query("SELECT set_config('client_encoding', current_setting('server_encoding'), false)")
                 for statement in self._properties.pop(name, ()):
-                    _run_outside(inside, statement)
+                    _run_global(inside, statement)
         for statement in chain.from_iterable(self._properties.values()):
-            _run_outside(self._admin, statement)
+            _run_global(self._admin, statement)
         # pg_dumpall leaves their grants out.
         self._admin.query("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
 
 
-def _run_outside(admin: Connection, statement: Statement) -> None:
+def _run_global(admin: Connection, statement: Statement) -> None:
     """Run a statement about roles or databases."""
     try:
         try:

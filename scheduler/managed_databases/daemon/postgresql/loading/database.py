@@ -98,7 +98,7 @@ def is_setting(statement: Statement) -> bool:
     """Tell whether a statement changes a setting of the session."""
     if statement.begins("SET SESSION AUTHORIZATION"):
         return False
-    return statement.begins("SET") or _called(statement) == "set_config"
+    return statement.begins("SET") or _called_function(statement) == "set_config"
 
 
 def failure(place: str, statement: Statement, error: GuestError) -> GuestError:
@@ -110,7 +110,7 @@ def failure(place: str, statement: Statement, error: GuestError) -> GuestError:
     return GuestError(f"{text} ({context[:120]})" if context else text, error.kind)
 
 
-def _called(statement: Statement) -> str:
+def _called_function(statement: Statement) -> str:
     """Return the name of the function in a statement such as `SELECT pg_catalog.setval(...)`."""
     is_call = statement.begins(r"SELECT \S+ \(")
     return statement.tokens[1].removeprefix("pg_catalog.") if is_call else ""
@@ -128,7 +128,7 @@ def _changed_relation(statement: Statement) -> str:
 def _needs_superuser(statement: Statement) -> bool:
     """Tell whether it is a function that only a superuser can have made, or that an event trigger will run."""
     if statement.begins("CREATE AGGREGATE"):
-        return any(_follows(statement, word, "=") in ("internal", '"internal"') for word in ("STYPE", "MSTYPE"))
+        return any(_token_after(statement, word, "=") in ("internal", '"internal"') for word in ("STYPE", "MSTYPE"))
     if not statement.begins("CREATE (OR REPLACE )?(FUNCTION|PROCEDURE)"):
         return False
     if statement.begins(r"CREATE FUNCTION \S+ \( \) RETURNS") and "event_trigger" in statement.tokens[6]:
@@ -140,7 +140,7 @@ def _needs_superuser(statement: Statement) -> bool:
     return language in ("c", "internal") or "LEAKPROOF" in statement.tokens[at : at + 8]
 
 
-def _follows(statement: Statement, *words: str) -> str:
+def _token_after(statement: Statement, *words: str) -> str:
     """Return the token after the first occurrence of these words, or an empty one."""
     for at in range(len(statement.words) - len(words)):
         if tuple(statement.words[at : at + len(words)]) == words:
@@ -218,7 +218,7 @@ class Loader:
         self._has_begun = False
         self._is_authorized_as_other = False
         (self._loader_pid,) = ordinary.column("SELECT pg_backend_pid()")
-        self._open_up()
+        self._grant_loader_access()
         for setting in _settings_in(plan.properties):
             with suppress(SqlError):  # it may name something that is not loaded yet
                 self._set(setting)
@@ -228,7 +228,7 @@ class Loader:
 
     def run(self, statement: Statement) -> None:
         """Run or postpone the dump's next statement. Raises GuestError, which names the database and the object."""
-        with self._naming(statement):
+        with self._errors_about(statement):
             if is_setting(statement):
                 self._set(statement)
             elif statement.begins("BEGIN|COMMIT"):
@@ -249,27 +249,27 @@ class Loader:
         """Compare the rows' counts, then apply owners and grants."""
         for table, row_count in self._expected_rows.items():
             report(f"counting the rows of {table}")
-            with self._naming(Statement("", f"table {table}")):
+            with self._errors_about(Statement("", f"table {table}")):
                 self._compare(table, row_count)
         report("applying owners and grants")
         self._admin.query(f"SELECT pg_catalog.pg_terminate_backend({self._loader_pid}, 60000)")
         for statement in self._owners:
-            with self._naming(statement):
+            with self._errors_about(statement):
                 self._change_owner(statement)
-        with self._naming(Statement("", "its remaining objects")):
+        with self._errors_about(Statement("", "its remaining objects")):
             self._drop_loader()
             if self.plan.heir:  # the superuser's views and functions go on reading the other roles' tables
                 sharing.grant_all(self._admin, math.inf)
         for statement in self._rights:
             if statement.begins("REFRESH"):
                 report(statement.subject)
-            with self._naming(statement):
+            with self._errors_about(statement):
                 self._apply_right(statement)
         forced_tables = self._force_row_security()
         return Loaded(len(self._expected_rows), sum(self._expected_rows.values()), forced_tables)
 
     @contextmanager
-    def _naming(self, statement: Statement) -> Iterator[None]:
+    def _errors_about(self, statement: Statement) -> Iterator[None]:
         try:
             yield
         except GuestError as error:
@@ -317,7 +317,7 @@ class Loader:
                 "invalid",
             )
         is_superusers_own = statement.owner in self.plan.superusers
-        called = _called(statement)
+        called = _called_function(statement)
         is_harmless = statement.begins(_WITHOUT_EXPRESSIONS) or called == "setval"
         if statement.begins("CREATE SCHEMA"):
             self._create_schema(statement)
@@ -367,7 +367,7 @@ class Loader:
 
     def _run_denied(self, statement: Statement) -> None:
         """Run a statement for which the loading role has lacked a right."""
-        self._open_up()
+        self._grant_loader_access()
         parameters = ", ".join(_parameters_of(statement))
         try:
             if parameters:
@@ -383,7 +383,7 @@ class Loader:
         if parameters:
             self._admin.query(f"REVOKE SET ON PARAMETER {parameters} FROM {LOADER}")
 
-    def _open_up(self) -> None:
+    def _grant_loader_access(self) -> None:
         """Let the loading role use the schemas and servers that exist, and refer to the superuser's tables."""
         for grant in self._admin.column(_OPEN_TO_THE_LOADER):
             self._admin.query(grant)

@@ -29,7 +29,7 @@ from scheduler.managed_databases.daemon.postgresql.loading.cluster import (
     load_script,
 )
 from scheduler.managed_databases.daemon.postgresql.loading.database import DATABASE_ROLE, LOADER, Loaded, Plan
-from scheduler.managed_databases.daemon.postgresql.loading.roles import MARK, Roles, listed
+from scheduler.managed_databases.daemon.postgresql.loading.roles import MARK, Roles, short_list
 from scheduler.managed_databases.daemon.postgresql.loading.script import Script, Statement, name_of
 from scheduler.managed_databases.guest_protocol import StartImport
 
@@ -190,7 +190,7 @@ class _Import:
         (made,) = (each for each in self._databases.values() if each.hidden_name == plan.name)
         made.loaded = loaded
         if loaded.forced_tables:
-            tables = listed(list(loaded.forced_tables))
+            tables = short_list(list(loaded.forced_tables))
             self._notes.append(
                 f"in {made.name}, row security now binds the owner of these tables of the superuser: {tables}"
             )
@@ -228,7 +228,7 @@ class _Import:
             )
         hidden_name = contents.IMPORT_PREFIX + os.urandom(8).hex()
         made = _Database(name, hidden_name, self._roles.add_database_role(), list(self._roles.demoted))
-        statement = self._creation(made, creation, existing or LogicalDatabase(name, encoding))
+        statement = self._create_statement(made, creation, existing or LogicalDatabase(name, encoding))
         try:
             self._admin.query(f"{statement} OWNER {made.role}")
         except SqlError as error:
@@ -256,7 +256,7 @@ class _Import:
         )
         return name
 
-    def _creation(self, made: _Database, creation: Statement | None, fallback: LogicalDatabase) -> str:
+    def _create_statement(self, made: _Database, creation: Statement | None, fallback: LogicalDatabase) -> str:
         """Return CREATE DATABASE with the dump's encoding and locale. Plain dumps often state no locale."""
         stated = _creation_options(creation)
         encoding = stated.get("ENCODING", "").strip("'") or fallback.encoding
@@ -268,7 +268,9 @@ class _Import:
         if not options:
             collation = fallback.collation or "the default"
             self._notes.append(f"the dump states no locale, so {made.name} sorts by {collation}; --locale chooses one")
-            return contents.creation(self._admin, LogicalDatabase(made.hidden_name, encoding, fallback.collation))
+            return contents.create_statement(
+                self._admin, LogicalDatabase(made.hidden_name, encoding, fallback.collation)
+            )
         chosen = " ".join(f"{option} {value}" for option, value in options.items())
         return f"CREATE DATABASE {made.hidden_name} TEMPLATE template0 ENCODING {literal(encoding)} {chosen}"
 
@@ -281,7 +283,7 @@ class _Import:
             self._share(made)
         for try_index in range(_COMMIT_TRY_COUNT):
             try:
-                replaced, notes = self._switch()
+                replaced, notes = self._rename_and_commit()
                 break
             except SqlError as error:
                 self._admin.query("ROLLBACK")
@@ -306,13 +308,13 @@ class _Import:
         other_owners = [name for name in owners if name != made.role and name not in self._roles.superusers]
         if set(other_owners) - set(newcomers) and newcomers:
             self._notes.append(
-                f"in {made.name}, {listed(newcomers)} can use but not alter what belongs to {listed(other_owners)}; "
+                f"in {made.name}, {short_list(newcomers)} can use but not alter what belongs to {short_list(other_owners)}; "
                 "`ringstead database user grant` for each of them changes that"
             )
         if not made.users and not newcomers:
             self._notes.append(f"no user has all rights in {made.name}; `ringstead database user grant` gives them")
 
-    def _switch(self) -> tuple[list[str], list[str]]:
+    def _rename_and_commit(self) -> tuple[list[str], list[str]]:
         """Commit. Returns the new names of the databases that had to make way, and notes."""
         admin = self._admin
         existing = {each.name for each in contents.databases_of(admin)}
@@ -379,9 +381,9 @@ class _Import:
     def _summary(self) -> str:
         databases = list(self._databases.values())
         if not databases:
-            return f"imported the roles {listed(self._roles.defined)}"
+            return f"imported the roles {short_list(self._roles.defined)}"
         table_count = sum(each.loaded.table_count for each in databases)
         row_count = sum(each.loaded.row_count for each in databases)
         tables = "1 table" if table_count == 1 else f"{table_count:,} tables"
         rows = "1 row" if row_count == 1 else f"{row_count:,} rows"
-        return f"imported {listed([each.name for each in databases])}: {rows} in {tables}, as many as the dump has"
+        return f"imported {short_list([each.name for each in databases])}: {rows} in {tables}, as many as the dump has"

@@ -26,7 +26,7 @@ MARK: Final = f"{OWNER_PREFIX}import"
 _AS_STRONG_AS_SUPERUSER: Final = ("pg_execute_server_program", "pg_read_server_files", "pg_write_server_files")
 
 
-def listed(names: list[str]) -> str:
+def short_list(names: list[str]) -> str:
     """Return the first few names for a message."""
     shown = ", ".join(names[:6])
     return f"{shown} and {len(names) - 6} more" if len(names) > 6 else shown
@@ -98,7 +98,7 @@ class Roles:
             "these roles are no superusers here, and have all rights in the imported databases": self.demoted,
             "these rights and settings of roles are left out": self._left_out,
         }
-        return [f"{text}: {listed(names)}" for text, names in groups.items() if names]
+        return [f"{text}: {short_list(names)}" for text, names in groups.items() if names]
 
     def _make(self, name: str) -> None:
         self._admin.query(f"CREATE ROLE {identifier(name)}; GRANT {identifier(name)} TO {MARK}")
