@@ -24,16 +24,24 @@ CALL_BYTES_MAX: Final = 4 << 20
 
 
 def _answer(peer: socket.socket, instance: Instance) -> None:
+    """Read one call from a connection, send the answer, and close it."""
     with suppress(OSError), peer, peer.makefile("rb") as given:
         peer.sendall(wire.respond(given.read(CALL_BYTES_MAX), instance.answer))
 
 
 def main() -> None:
+    """Run the daemon until SIGTERM or SIGINT."""
     os.umask(0o077)
     account = pwd.getpwnam("postgres")
     (programs,) = Path("/usr/lib/postgresql").glob("*/bin")
-    owner = (account.pw_uid, account.pw_gid)
-    machine = Machine(Path("/volume"), Path("/run/ringstead"), programs, owner, 5432, Path("/run/hosts"))
+    machine = Machine(
+        volume=Path("/volume"),
+        runtime=Path("/run/ringstead"),
+        programs=programs,
+        account=(account.pw_uid, account.pw_gid),
+        port=5432,
+        hosts=Path("/run/hosts"),
+    )
     instance = Instance(machine, Volume(machine))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGINT, signal.default_int_handler)  # if it stayed ignored, the programs would ignore it too
@@ -43,7 +51,8 @@ def main() -> None:
         listener.listen()
         instance.start()
         while True:
-            Thread(target=_answer, args=(listener.accept()[0], instance), daemon=True).start()
+            peer, _ = listener.accept()
+            Thread(target=_answer, args=(peer, instance), daemon=True).start()
     instance.stop()
 
 

@@ -18,15 +18,24 @@ DELAY_S_MAX: Final = 120.0
 
 
 class Clock:
+    """Decides when the guest's clock steps, from the times that the controller sends."""
+
     def __init__(self) -> None:
         self._leads_s: list[float] = []
         self._is_first = True
 
     def step_s(self, own_s: float, told_s: float) -> float:
-        """What to add to the clock now; usually 0."""
-        lead_s, is_first, self._is_first = own_s - told_s, self._is_first, False
-        self._leads_s = [*self._leads_s, lead_s] if lead_s > AHEAD_S_MAX else []
-        if len(self._leads_s) == READING_COUNT or (is_first and lead_s > DELAY_S_MAX):
-            lead_s, self._leads_s = min(self._leads_s), []
-            return -lead_s
+        """Note one reading of both clocks, and return the seconds to add to the guest's clock now. That is usually 0."""
+        lead_s = own_s - told_s
+        is_first = self._is_first
+        self._is_first = False
+        if lead_s > AHEAD_S_MAX:
+            self._leads_s.append(lead_s)
+        else:
+            self._leads_s = []
+        is_far_ahead_at_start = is_first and lead_s > DELAY_S_MAX
+        if len(self._leads_s) == READING_COUNT or is_far_ahead_at_start:
+            least_lead_s = min(self._leads_s)
+            self._leads_s = []
+            return -least_lead_s
         return -lead_s if lead_s < -BEHIND_S_MAX else 0.0

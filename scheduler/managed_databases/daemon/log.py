@@ -27,12 +27,16 @@ _QUOTED_TOKEN: Final = re.compile(r'(?s) at or near ".*')
 
 
 def without_secrets(text: str) -> list[str]:
-    """The entries of a log. Lines that begin with a tab continue an entry."""
+    """Split a log into entries, and hide the text of those that may contain a password or key.
+
+    Lines that begin with a tab continue an entry. The token that a syntax error quotes is cut off too.
+    """
     entries = []
     for entry in _ENTRY.findall(text):
         if secret := _SECRET.search(entry):
             head = _HEAD.match(entry, endpos=secret.start())
-            entry = f"{head[0] if head else ''}(not shown: it may contain a password)"
+            time_and_level = head[0] if head else ""
+            entry = f"{time_and_level}(not shown: it may contain a password)"
         entries.append(_QUOTED_TOKEN.sub("", entry))
     return entries
 
@@ -42,26 +46,32 @@ class Log:
         self._path = path
 
     def open(self) -> IO[bytes]:
-        return open(os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab", buffering=0)
+        """Open the file for appending, without a buffer."""
+        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        return open(descriptor, "ab", buffering=0)
 
     def write(self, text: str) -> None:
+        """Append an entry of the daemon, with the time. A failure to write is ignored."""
+        prefix = time.strftime("%F %T UTC ringstead: ", time.gmtime())
         with suppress(OSError), self.open() as file:
-            file.write(
-                time.strftime("%F %T UTC ringstead: ", time.gmtime()).encode() + f"{text}\n".encode(errors="replace")
-            )
+            file.write(f"{prefix}{text}\n".encode(errors="replace"))
 
     def size_bytes(self) -> int:
         return self._path.stat().st_size if self._path.exists() else 0
 
     def entries(self, since_bytes: int = 0) -> list[str]:
+        """Return the latest entries after this offset in the file, without secrets."""
         return without_secrets(self._tail(since_bytes).decode(errors="replace"))
 
     def last_lines(self, count: int) -> str:
-        lines = "\n".join(self.entries()).splitlines()[-count:] if count > 0 else []
-        return "".join(f"{line}\n" for line in lines)
+        """Return the last lines as one text, without secrets."""
+        if count <= 0:
+            return ""
+        lines = "\n".join(self.entries()).splitlines()
+        return "".join(f"{line}\n" for line in lines[-count:])
 
     def trim(self) -> None:
-        """Keeps only what can be read, once the file is too large. Entries that are written meanwhile can be lost."""
+        """Cut a file that is too large down to the end that readers get. Entries that are written meanwhile can be lost."""
         if self.size_bytes() > SIZE_BYTES_MAX:
             kept = self._tail(0)
             with self.open() as file:
@@ -69,6 +79,7 @@ class Log:
                 file.write(kept)
 
     def _tail(self, since_bytes: int) -> bytes:
+        """Return the file from this offset on. If that exceeds READ_BYTES_MAX, return only the whole lines at its end."""
         size_bytes = self.size_bytes()
         if not size_bytes:
             return b""
@@ -76,4 +87,7 @@ class Log:
         with self._path.open("rb") as file:
             file.seek(start)
             tail = file.read(READ_BYTES_MAX)
-        return tail if start == since_bytes else tail.partition(b"\n")[2]
+        if start == since_bytes:
+            return tail
+        _, _, whole_lines = tail.partition(b"\n")
+        return whole_lines

@@ -22,7 +22,8 @@ _ERROR: Final = re.compile(r"(?:ERROR|FATAL|error): +(.+)")
 
 @dataclass(frozen=True)
 class Machine:
-    """
+    """The guest's folders and accounts, and the way to run programs in it.
+
     volume      where the data volume is mounted
     runtime     a folder in memory, for sockets, keys and generated configuration
     programs    the engine's folder of programs
@@ -45,16 +46,22 @@ class Machine:
 
     @property
     def data(self) -> Path:
-        """It exists only when it is complete."""
+        """PostgreSQL's data directory. It exists only when it is complete."""
         return self.home / "data"
 
     @property
     def scratch(self) -> Path:
+        """The folder in which a data directory is prepared, before it is renamed to `data`."""
         return self.home / "incomplete"
 
     def pause(self, time_s: float) -> None:
+        """Sleep for this long. Raises GuestError as soon as the guest is shutting down."""
         if self.stopping.wait(time_s):
             raise GuestError("the guest is shutting down")
+
+    def check_not_stopping(self) -> None:
+        """Raise GuestError if the guest is shutting down."""
+        self.pause(0)
 
     def start(
         self,
@@ -65,11 +72,14 @@ class Machine:
         as_root: bool = False,
         variables: Mapping[str, str] | None = None,
     ) -> subprocess.Popen[bytes]:
-        """The program is interrupted when the calling thread ends, so that a new daemon finds none of the old one's."""
-        self.pause(0)
+        """Start a program under the engine's account, or as root, and return its process.
+
+        The program is interrupted when the calling thread ends, so that a new daemon finds none of the old one's.
+        """
+        self.check_not_stopping()
         user, group = self.account
-        is_same = as_root or user == os.getuid()
-        account = () if is_same else (f"--reuid={user}", f"--regid={group}", "--clear-groups")
+        keeps_account = as_root or user == os.getuid()
+        account = () if keeps_account else (f"--reuid={user}", f"--regid={group}", "--clear-groups")
         environment = {"PATH": f"{self.programs}:/usr/sbin:/usr/bin", "TZ": "UTC", **NO_TIMEOUTS, **(variables or {})}
         return subprocess.Popen(
             ("setpriv", "--pdeathsig=INT", *account, *command),
@@ -81,7 +91,7 @@ class Machine:
         )
 
     def run(self, *command: str | Path, given: bytes = b"", as_root: bool = False, niceness: int = 0) -> str:
-        """The program's output. Raises ProgramError."""
+        """Run a program to its end with `given` as its input, and return its output. Raises ProgramError if it fails."""
         process = self.start(*command, stdin=subprocess.PIPE, as_root=as_root)
         if niceness:
             os.setpriority(os.PRIO_PROCESS, process.pid, niceness)
@@ -90,27 +100,34 @@ class Machine:
         return output.decode(errors="replace")
 
     def make_folder(self, path: Path) -> None:
-        """A folder that only the engine can open."""
+        """Create a folder that only the engine can open, unless it exists."""
         path.mkdir(0o700, exist_ok=True)
         os.chown(path, *self.account)
 
     def write(self, path: Path, content: str) -> None:
-        """Replaces a file that only the engine can read."""
+        """Replace a file atomically, with one that only the engine can read."""
         replace_file(path, content.encode(), self.account)
 
 
 def check_exit(name: str, code: int, errors: bytes) -> None:
-    if code:
-        text = errors.decode(errors="replace").strip()
-        reason = found[1] if (found := _ERROR.search(text)) else text.rpartition("\n")[2] or f"exit code {code}"
-        raise ProgramError(f"{name} failed: {reason[:500].rstrip(':')}", code)
+    """Raise ProgramError unless the exit code is 0. The reason is the first error in the output, or its last line."""
+    if code == 0:
+        return
+    text = errors.decode(errors="replace").strip()
+    if found := _ERROR.search(text):
+        reason = found[1]
+    else:
+        _, _, last_line = text.rpartition("\n")
+        reason = last_line or f"exit code {code}"
+    raise ProgramError(f"{name} failed: {reason[:500].rstrip(':')}", code)
 
 
 def replace_file(path: Path, content: bytes, owner: tuple[int, int] = (-1, -1)) -> None:
-    """Atomically and durably."""
+    """Write a file atomically and durably. Only its owner can read it."""
     partial = path.with_name(f"{path.name}.partial")
     partial.unlink(missing_ok=True)
-    with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with open(descriptor, "wb") as file:
         os.fchown(file.fileno(), *owner)
         file.write(content)
         file.flush()
@@ -119,7 +136,7 @@ def replace_file(path: Path, content: bytes, owner: tuple[int, int] = (-1, -1)) 
 
 
 def rename(old: Path, new: Path) -> None:
-    """Durably, within one folder."""
+    """Rename a file or folder within its folder, and sync that."""
     old.rename(new)
     folder = os.open(new.parent, os.O_RDONLY)
     try:

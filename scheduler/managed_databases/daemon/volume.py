@@ -20,38 +20,48 @@ from scheduler.managed_databases.daemon.machine import Machine
 MIB: Final = 1 << 20
 LABEL: Final = "ringstead-data"
 LABEL_AT: Final = 1144
-"""In ext4's superblock."""
+"""The offset of the label in ext4's superblock, from the start of the device."""
 SERIAL_LENGTH: Final = 20
-SAMPLE_COUNT, SAMPLE_BYTES = 64, 64 << 10
+SAMPLE_COUNT: Final = 64
+SAMPLE_BYTES: Final = 64 << 10
 FULL_BELOW_BYTES: Final = 32 * MIB
 """Two segments of the write-ahead log."""
 
 
 def examine(device: Path, serial: str) -> Literal["blank", "ours", "foreign"]:
-    """Reading a whole volume takes too long. Blank are zeros at both ends, where signatures are, and in samples between."""
+    """Tell whether a device is blank, has our file system, or holds something else.
+
+    Reading a whole volume takes too long. So it is blank if it has zeros at both ends, where signatures are, and in samples
+    between. A volume whose formatting was interrupted is blank too.
+    """
     with device.open("rb", buffering=0) as file:
-        size_bytes, mark = file.seek(0, os.SEEK_END), _mark(serial)
+        size_bytes = file.seek(0, os.SEEK_END)
+        mark = _mark(serial)
         if os.pread(file.fileno(), len(mark), size_bytes - len(mark)) == mark:
             return "blank"
         if _has_label(device):
             return "ours"
         samples = [(SAMPLE_BYTES, size_bytes // SAMPLE_COUNT * index) for index in range(1, SAMPLE_COUNT)]
-        for length, at in ((2 * MIB, 0), (MIB, size_bytes - MIB), *samples):
+        ends = [(2 * MIB, 0), (MIB, size_bytes - MIB)]
+        for length, at in ends + samples:
             if os.pread(file.fileno(), length, at) != bytes(length):
                 return "foreign"
     return "blank"
 
 
 def _has_label(device: Path) -> bool:
+    """Tell whether the device has an ext4 file system with our label."""
     with device.open("rb", buffering=0) as file:
         return os.pread(file.fileno(), 16, LABEL_AT).rstrip(b"\0") == LABEL.encode()
 
 
 def _mark(serial: str) -> bytes:
+    """Return the sector that stands at the end of this volume while it is being formatted."""
     return f"Ringstead is formatting {serial}".encode().ljust(512, b"\0")
 
 
 def _write_end(device: Path, content: bytes) -> None:
+    """Overwrite the last bytes of the device, and sync them."""
     with device.open("r+b", buffering=0) as file:
         file.seek(-len(content), os.SEEK_END)
         file.write(content)
@@ -67,11 +77,12 @@ def _size_bytes(device: Path) -> int:
 
 
 def _file_system_size(size_bytes: int) -> str:
+    """Return the size argument for mkfs and resize2fs: the volume without its last MiB."""
     return f"{size_bytes // MIB - 1}M"
 
 
 class Volume:
-    """`size_bytes` is the volume's size that the file system has grown to."""
+    """The data volume and its file system. `size_bytes` is the volume's size that the file system has grown to."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -80,7 +91,7 @@ class Volume:
         self.size_bytes = 0
 
     def find(self, volume_id: str) -> Path | None:
-        """The volume's device. Without an id, the only one that has our file system."""
+        """Return the volume's device, or None. Without an id, return the only one that has our file system."""
         devices = [Path("/dev", each.name) for each in Path("/sys/block").glob("vd*")]
         if volume_id:
             found = [each for each in devices if _serial(each) == volume_id[:SERIAL_LENGTH]]
@@ -89,7 +100,10 @@ class Volume:
         return found[0] if len(found) == 1 else None
 
     def mount(self, device: Path, *, may_format: bool) -> bool:
-        """Returns False for a blank volume that stays blank."""
+        """Check or format the device, and mount it. Returns False for a blank volume that may not be formatted.
+
+        Raises GuestError if it holds something else.
+        """
         machine = self._machine
         if not machine.volume.is_mount():
             content = examine(device, _serial(device))
@@ -108,7 +122,9 @@ class Volume:
         return True
 
     def _format(self, device: Path) -> None:
-        size_bytes, mark = _size_bytes(device), _mark(_serial(device))
+        """Create the file system. The mark at the volume's end is there until that is complete."""
+        size_bytes = _size_bytes(device)
+        mark = _mark(_serial(device))
         _write_end(device, mark)
         # What is kept for root lets the daemon write its configuration and the log on a full disk.
         layout = ("-b", "4096", "-m", "0.5", "-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1")
@@ -117,6 +133,7 @@ class Volume:
         self.size_bytes = size_bytes
 
     def _check(self, device: Path) -> None:
+        """Check the file system, and repair what is safe to repair. Raises ProgramError if damage remains."""
         try:
             self._machine.run("e2fsck", "-p", device, as_root=True)
         except ProgramError as error:
@@ -124,22 +141,30 @@ class Volume:
                 raise
 
     def grow(self) -> None:
-        if self._device and (size_bytes := _size_bytes(self._device)) > self.size_bytes:
+        """Grow the mounted file system if the volume has become larger."""
+        if self._device is None:
+            return
+        size_bytes = _size_bytes(self._device)
+        if size_bytes > self.size_bytes:
             self._machine.run("resize2fs", self._device, _file_system_size(size_bytes), as_root=True)
             self.size_bytes = size_bytes
 
     def usage(self) -> tuple[int, int]:
-        """The capacity and the used bytes. The reserve counts as used also while it is released."""
+        """Return the capacity and the used bytes. The reserve counts as used also while it is released."""
         capacity, available = self._space()
-        return capacity, min(capacity, capacity - available + max(0, _reserve_bytes(capacity) - self._reserved_bytes()))
+        released = max(0, _reserve_bytes(capacity) - self._reserved_bytes())
+        used = capacity - available + released
+        return capacity, min(capacity, used)
 
     def keep_reserve(self, *, is_starting: bool = False) -> None:
-        """Releases half of the reserve when the disk is full, so that archiving goes on, and takes it back later.
+        """Keep a file that reserves space. Release half of it when the disk is full, and take that back when there is room.
 
-        Clients can fill that half too, and crash the engine. The other half is for its recovery.
+        The first half lets archiving go on. Clients can fill it too, and crash the engine. So the other half is released only
+        with `is_starting`, for the engine's recovery.
         """
         capacity, available = self._space()
-        whole, held = _reserve_bytes(capacity), self._reserved_bytes()
+        whole = _reserve_bytes(capacity)
+        held = self._reserved_bytes()
         if available < FULL_BELOW_BYTES and held:
             os.truncate(self._reserve, 0 if is_starting else min(held, whole // 2))
         elif available > 3 * whole and held < whole:
@@ -147,12 +172,15 @@ class Volume:
                 os.posix_fallocate(file.fileno(), 0, whole)
 
     def _reserved_bytes(self) -> int:
+        """Return how much the reserve's file holds now."""
         return self._reserve.stat().st_size if self._reserve.exists() else 0
 
     def _space(self) -> tuple[int, int]:
+        """Return the file system's capacity, and the bytes that are available to the engine."""
         found = os.statvfs(self._machine.volume)
         return found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
 
 
 def _reserve_bytes(capacity_bytes: int) -> int:
+    """Return the size of a whole reserve: 2 % of the capacity, but between 64 and 256 MiB."""
     return min(max(capacity_bytes // 50, 2 * FULL_BELOW_BYTES), 256 * MIB)

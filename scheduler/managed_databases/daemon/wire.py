@@ -18,12 +18,9 @@ _fields: Final = cache(get_type_hints)
 
 
 def respond(given: bytes, handle: Callable[[GuestCall[Any]], object]) -> bytes:
+    """Decode a call, pass it to `handle`, and return the answer or the error as JSON."""
     try:
-        try:
-            fields = json.loads(given)
-            call = decode(VERBS[fields["verb"]], fields)
-        except (ValueError, TypeError, KeyError) as error:
-            raise GuestError(f"this image does not understand the call: {error}", "invalid") from None
+        call = _decode_call(given)
         return encode({"answer": handle(call)})
     except GuestError as error:
         return encode({"error": str(error), "kind": error.kind})
@@ -31,18 +28,33 @@ def respond(given: bytes, handle: Callable[[GuestCall[Any]], object]) -> bytes:
         return encode({"error": str(error), "kind": "unavailable"})
 
 
+def _decode_call(given: bytes) -> GuestCall[Any]:
+    """Return the call in this JSON. Raises GuestError if it is malformed, or its verb is unknown."""
+    try:
+        fields = json.loads(given)
+        return decode(VERBS[fields["verb"]], fields)
+    except (ValueError, TypeError, KeyError) as error:
+        raise GuestError(f"this image does not understand the call: {error}", "invalid") from None
+
+
 def encode(value: object) -> bytes:
+    """Return a value as JSON, with dataclasses as objects."""
     return json.dumps(value, default=asdict).encode()
 
 
 def decode(kind: type[T], value: object) -> T:
-    """Ignores unknown fields. Raises TypeError or ValueError, whose text quotes no secret."""
+    """Build a value of this type from parsed JSON, and ignore unknown fields.
+
+    Raises TypeError or ValueError, whose text quotes no secret.
+    """
     decoded: T = _decode(kind, value)
     return decoded
 
 
 def _decode(kind: Any, value: object) -> Any:
-    origin, parts = get_origin(kind), get_args(kind)
+    """Do the work of `decode`, for any annotation that the protocol uses."""
+    origin = get_origin(kind)
+    parts = get_args(kind)
     if origin is UnionType:
         return None if value is None else _decode(parts[0], value)
     if origin is tuple and isinstance(value, list):
@@ -51,11 +63,13 @@ def _decode(kind: Any, value: object) -> Any:
         return {name: _decode(parts[1], each) for name, each in value.items()}
     if isinstance(kind, type):
         if is_dataclass(kind) and isinstance(value, dict):
-            return kind(**{name: _decode(each, value[name]) for name, each in _fields(kind).items() if name in value})
+            fields = {name: _decode(each, value[name]) for name, each in _fields(kind).items() if name in value}
+            return kind(**fields)
         if isinstance(value, str) and issubclass(kind, str):
             if b"\0" in value.encode():
                 raise ValueError("a text has a null character")
             return kind(value)
-        if type(value) is kind or (kind is float and type(value) is int):
+        is_whole_float = kind is float and type(value) is int
+        if type(value) is kind or is_whole_float:
             return value
     raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")

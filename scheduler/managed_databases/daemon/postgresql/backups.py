@@ -40,51 +40,71 @@ DAMAGE_CODES: Final = (26, 28, 29, 40, 44, 51, 55)
 
 
 def is_full_due(backups: Sequence[Backup], now_s: float) -> bool:
+    """Tell whether the next backup has to be a full one, because none of the last week is."""
     return not any(each.is_full and now_s - each.ended_s < FULL_EVERY_S for each in backups)
 
 
+def _archiver_failure_count(connection: Connection) -> int:
+    (count,) = connection.column("SELECT failed_count FROM pg_stat_get_archiver()")
+    return int(count)
+
+
 class Backups:
-    """`known` are the backups that the repository had when it was last read."""
+    """Takes base backups, writes the newest restorable moment, and repairs the instance's repository.
+
+    `known` are the backups that the repository had when it was last read, oldest first.
+    """
 
     def __init__(self, machine: Machine, log: Log) -> None:
-        self._machine, self._log = machine, log
+        self._machine = machine
+        self._log = log
         self.repository = Repository(machine, "own")
-        self._backing_up, self._archiving = RLock(), RLock()
-        self._stepped_file, self._archive_status = (
-            machine.volume / "stepped-back",
-            machine.data / "pg_wal/archive_status",
-        )
-        self._awaited_segment = self._failed_backup_segment = ""
-        self._moment_due_s = self._check_due_s = 0.0
-        self._needs_full = self._needs_reopening = False
+        self._backing_up = RLock()
+        self._archiving = RLock()
+        self._stepped_file = machine.volume / "stepped-back"
+        self._archive_status = machine.data / "pg_wal/archive_status"
+        self._awaited_segment = ""
+        self._failed_backup_segment = ""
+        self._moment_due_s = 0.0
+        self._check_due_s = 0.0
+        self._needs_full = False
+        self._needs_reopening = False
         self._verified_moment_s = 0.0
         self.holes = Holes(machine.volume / "holes.json")
         self.known: tuple[Backup, ...] = ()
-        self.archive_error = self.backup_error = ""
+        self.archive_error = ""
+        self.backup_error = ""
 
     def configure(self, wanted: Configure) -> None:
+        """Write pgBackRest's configuration for the instance's bucket, if it has one."""
         if wanted.bucket:
             self.repository.configure(wanted.store, wanted.bucket, REPOSITORY_PATH)
 
     def note_step_back(self) -> None:
+        """Note on the volume that the clock steps back, so that the repository is begun anew before the next moment."""
         if self._machine.data.exists():
             replace_file(self._stepped_file, b"")
 
     def archive_without_engine(self) -> None:
-        """Makes room for recovery: the engine archives and removes its log only after that."""
+        """Archive the waiting log while PostgreSQL is down, and delete the segments that its recovery does not need.
+
+        That makes room for recovery. PostgreSQL itself archives and removes its log only after it has recovered.
+        """
         log = self._archive_status.parent
         for name in self._unarchived_files():
             if (log / name).exists():
                 self.repository.run("archive-push", str(log / name))
             (self._archive_status / f"{name}.ready").rename(self._archive_status / f"{name}.done")
         control = self._machine.run("pg_controldata", self._machine.data)
-        if "WARNING" not in control and (needed := re.search(r"REDO WAL file: +(\w{24})", control)):
+        first_needed = re.search(r"REDO WAL file: +(\w{24})", control)
+        if first_needed and "WARNING" not in control:
             for done in self._archive_status.glob("?" * 24 + ".done"):
-                if done.stem < needed[1]:
+                if done.stem < first_needed[1]:
                     (log / done.stem).unlink(missing_ok=True)
                     done.unlink()
 
     def back_up_if_due(self, every_s: float) -> None:
+        """Take a base backup if there is none, the repository needs a full one, or the last is older than `every_s`."""
         with self._backing_up:
             self._open_repository()
             if not self.known or self._needs_full or time.time() - self.known[-1].ended_s >= every_s:
@@ -94,18 +114,24 @@ class Backups:
             self.backup_error = ""
 
     def back_up(self, *, is_full: bool) -> tuple[float, int]:
-        """Returns the moment after the backup, and the bytes that it has stored."""
+        """Take a base backup now. Returns the moment that is written after it, and the bytes that it has stored.
+
+        It is a full one also if the repository needs that. After a full one, old backups expire.
+        """
         with self._backing_up:
             self._open_repository()
-            kind = "full" if is_full or self._needs_full or not self.known else "incr"
+            must_be_full = self._needs_full or not self.known
+            kind = "full" if is_full or must_be_full else "incr"
             try:
                 self._machine.run(*self.repository.command("backup", f"--type={kind}"), niceness=10)
             except ProgramError as error:
                 self._failed_backup_segment = max(self._unarchived_files(), default="")
                 if error.code in DAMAGE_CODES:
-                    self._needs_full = self._needs_reopening = True
+                    self._needs_full = True
+                    self._needs_reopening = True
                 raise
-            self._needs_full, self.backup_error = False, ""
+            self._needs_full = False
+            self.backup_error = ""
             self._log.write(f"a backup has ended ({kind})")
             moment_s = self.write_moment()
             stored_bytes = self.known[-1].stored_bytes
@@ -114,7 +140,7 @@ class Backups:
             return moment_s, stored_bytes
 
     def archive(self) -> float:
-        """Writes a moment. If no base backup leads to it, it waits for one."""
+        """Make the present restorable, and return that moment. If no base backup leads to it, take one first."""
         if self._is_repository_open() and not self._needs_full:
             try:
                 return self.write_moment(is_checked=True)
@@ -125,11 +151,16 @@ class Backups:
         return self.write_moment(is_checked=True)
 
     def write_moment_if_due(self) -> None:
+        """Write a new restorable moment, if there is a base backup and the last moment is a minute old."""
         with self._archiving:
             if self.known and time.monotonic() >= self._moment_due_s:
                 self.write_moment()
 
     def write_moment(self, *, is_checked: bool = False) -> float:
+        """Archive the log so far, record the present as the newest restorable moment, and return it.
+
+        With `is_checked`, search the archive for lost segments even if that is not due. A failure is kept in `archive_error`.
+        """
         with self._archiving:
             if is_checked:
                 self._check_due_s = 0.0
@@ -138,10 +169,12 @@ class Backups:
             except GuestError as error:
                 self.archive_error = str(error)
                 raise
-            self.archive_error, self._moment_due_s = "", time.monotonic() + MOMENT_EVERY_S
+            self.archive_error = ""
+            self._moment_due_s = time.monotonic() + MOMENT_EVERY_S
             return moment_s
 
     def _write_moment(self) -> float:
+        """Note the time, commit, wait until that commit is archived, and write the time to the repository. Returns it."""
         try:
             self.known = self.repository.backups()
         except GuestError:
@@ -151,7 +184,8 @@ class Backups:
             self._open_hole("the repository lost its base backups")
             raise GuestError("the repository has lost its base backups; a new one is being taken")
         # pgBackRest compares whole seconds, and wants a backup that ended before the target's.
-        self._machine.pause(min(2, max(0, self.known[-1].ended_s + 1 - time.time())))
+        until_next_second_s = max(0, self.known[-1].ended_s + 1 - time.time())
+        self._machine.pause(min(2, until_next_second_s))
         with connect(self._machine) as connection:
             if self._is_unarchived(self._awaited_segment):
                 connection.query("SELECT pg_reload_conf()")  # wakes the archiver
@@ -182,7 +216,7 @@ class Backups:
         self._verified_moment_s = moment_s
 
     def _open_hole(self, reason: str) -> None:
-        """Note that the moments since the last sound one are lost. After a reboot, the repository tells that moment."""
+        """Note that the moments since the last verified one are lost. After a reboot, the repository tells that moment."""
         if not self._verified_moment_s:
             with suppress(GuestError, ValueError):
                 self._verified_moment_s = float(self.repository.run("repo-get", MOMENT_OBJECT))
@@ -190,35 +224,53 @@ class Backups:
             self.holes.open(min(self._verified_moment_s, time.time()), reason)  # the clock may have been years ahead
 
     def _has_stepped_back(self) -> bool:
+        """Tell whether the clock has stepped back: a step was noted, or a backup seems to have ended in the future."""
         return self._stepped_file.exists() or any(each.ended_s > time.time() + 1 for each in self.known)
 
     def _unarchived_files(self) -> list[str]:
+        """Return the names of the log's files that wait for the archiver, oldest first."""
         return sorted(each.stem for each in self._archive_status.glob("*.ready"))
 
     def _is_unarchived(self, segment: str) -> bool:
-        """Whether this segment or an earlier one is not archived yet."""
+        """Tell whether this segment or an earlier one is not archived yet."""
         return any(name[:24] <= segment for name in self._unarchived_files())
 
     def _await_archive(self, connection: Connection) -> None:
-        failures = "SELECT failed_count FROM pg_stat_get_archiver()"
+        """Wait until the log is archived up to `_awaited_segment`. Raises GuestError if the archiver fails or stalls."""
         # One failure can be that of an attempt from before.
-        tolerated = int(connection.column(failures)[0]) + 1
-        oldest, give_up_s = "", 0.0
-        while (waiting := self._unarchived_files()) and waiting[0][:24] <= self._awaited_segment:
+        tolerated_count = _archiver_failure_count(connection) + 1
+        oldest = ""
+        give_up_s = 0.0
+        while True:
+            waiting = self._unarchived_files()
+            if not waiting or waiting[0][:24] > self._awaited_segment:
+                return
             if waiting[0] != oldest:
-                oldest, give_up_s = waiting[0], time.monotonic() + STALL_S_MAX
+                oldest = waiting[0]
+                give_up_s = time.monotonic() + STALL_S_MAX
             # A command that dies by a signal is not counted as a failure.
-            if int(connection.column(failures)[0]) > tolerated or time.monotonic() > give_up_s:
-                errors = [each.partition("ERROR: [")[2].partition("\n")[0] for each in self._log.entries()]
-                reason = next((f"[{each}" for each in reversed(errors) if each), "see the log")
-                raise GuestError(f"the write-ahead log can't be archived: {reason[:500]}")
+            if _archiver_failure_count(connection) > tolerated_count or time.monotonic() > give_up_s:
+                raise GuestError(f"the write-ahead log can't be archived: {self._last_archiver_error()[:500]}")
             self._machine.pause(0.25)
 
+    def _last_archiver_error(self) -> str:
+        """Return the latest error that pgBackRest has written to the log, or a hint to read the log."""
+        for entry in reversed(self._log.entries()):
+            _, _, rest = entry.partition("ERROR: [")
+            error, _, _ = rest.partition("\n")
+            if error:
+                return f"[{error}"
+        return "see the log"
+
     def _is_repository_open(self) -> bool:
+        """Tell whether the repository is known to have backups, and nothing has put it in doubt since."""
         return bool(self.known) and not self._needs_reopening and not self._has_stepped_back()
 
     def _open_repository(self) -> None:
-        """Creates the repository, and begins it anew if it is damaged. The store keeps what this hides."""
+        """Create the repository if it is missing, and read its backups. Does nothing if it is open.
+
+        It is begun anew if it is damaged, or the clock has stepped back. The store keeps the versions that this hides.
+        """
         if self._is_repository_open():
             return
         try:
@@ -228,7 +280,8 @@ class Backups:
                 raise
             self._open_hole("the repository was damaged")
             self._recreate_repository(f"it is damaged: {error}")
-        self.known, self._needs_reopening = self.repository.backups(), False
+        self.known = self.repository.backups()
+        self._needs_reopening = False
         if self._has_stepped_back():
             self._open_hole("the guest's clock stepped back")
             self._recreate_repository("the clock has stepped back")
@@ -236,6 +289,7 @@ class Backups:
             self._open_hole("the repository lost its base backups")
 
     def _recreate_repository(self, reason: str) -> None:
+        """Remove all backups and archived log from the repository, and create it empty. `reason` goes into the log."""
         self._log.write(f"the repository is begun anew, because {reason}")
         with self._archiving:
             self.known = ()
@@ -245,5 +299,6 @@ class Backups:
             self._stepped_file.unlink(missing_ok=True)
 
     def _expire(self) -> None:
+        """Let pgBackRest remove the backups and log from before the last two full backups."""
         self.repository.run("expire")
         self.known = self.repository.backups()

@@ -44,20 +44,37 @@ _KINDS: Final[dict[str, RefusalKind]] = {
     "2B": "invalid",
     "0A": "invalid",
 }
-"""By SQLSTATE, or by its class."""
+"""The kind of an error, by its SQLSTATE or by that code's class."""
 COPY_MESSAGE_BYTES: Final = 1 << 20
+
+# The types of the messages that we send. The first message of a session has none.
+_STARTUP: Final = b""
+_QUERY: Final = b"Q"
+_COPY_DATA: Final = b"d"
+_COPY_DONE: Final = b"c"
+_TERMINATE: Final = b"X"
+# The types of the server's messages.
+_READY_FOR_QUERY: Final = b"Z"
+_DATA_ROW: Final = b"D"
+_COMMAND_COMPLETE: Final = b"C"
+_PARAMETER_STATUS: Final = b"S"
+_COPY_IN_RESPONSE: Final = b"G"
+_ERROR_RESPONSE: Final = b"E"
+_PROTOCOL_VERSION: Final = struct.pack("!HH", 3, 0)
 
 
 def identifier(name: str) -> str:
+    """Quote a name for SQL."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def literal(text: str) -> str:
+    """Quote a text as a string of SQL."""
     return "'" + text.replace("'", "''") + "'"
 
 
 class Connection:
-    """`row_count` is the number of rows that the last statement has read or written.
+    """A session with PostgreSQL. `row_count` is the number of rows that the last statement has read or written.
 
     Bytes that are no UTF-8 pass as surrogates, both ways.
     """
@@ -73,35 +90,38 @@ class Connection:
 
         `copied` is the data for `COPY FROM STDIN`. It is read only once the server has accepted that statement.
         """
-        return self.exchange(b"Q", statements.encode(errors="surrogateescape") + b"\0", copied)
+        body = statements.encode(errors="surrogateescape") + b"\0"
+        return self.exchange(_QUERY, body, copied)
 
     def column(self, statement: str) -> list[str]:
+        """Run a statement, and return the first value of each row."""
         return [row[0] for row in self.query(statement)]
 
     def end_sessions(self, condition: str) -> None:
-        """Ends the clients' sessions that meet the condition, and waits for them."""
+        """End the clients' sessions that meet an SQL condition on pg_stat_activity, and wait for them."""
         sessions = f"FROM pg_stat_activity WHERE client_addr IS NOT NULL AND {condition}"
         self.query(f"SELECT pg_terminate_backend(pid) {sessions}")
         self.query(f"SELECT pg_terminate_backend(pid, 5000) {sessions}")
 
     def exchange(self, kind: bytes, body: bytes, copied: Iterable[bytes] = ()) -> list[list[str]]:
-        """Send a message, and read until the server is ready for the next one."""
+        """Send a message, read until the server is ready for the next one, and return the rows that it has sent."""
         rows = []
         error: GuestError | None = None
         try:
             self._send(kind, body)
-            while kind != b"Z":
+            while kind != _READY_FOR_QUERY:
                 kind, body = self._receive()
-                if kind == b"D":
+                if kind == _DATA_ROW:
                     rows.append(_row(body))
-                elif kind == b"C":
-                    last_word = body.rstrip(b"\0").rpartition(b" ")[2]
+                elif kind == _COMMAND_COMPLETE:
+                    _, _, last_word = body.rstrip(b"\0").rpartition(b" ")
                     self.row_count = int(last_word) if last_word.isdigit() else 0
-                elif kind == b"S":
-                    self.has_no_encoding |= body == b"server_encoding\0SQL_ASCII\0"
-                elif kind == b"G":
+                elif kind == _PARAMETER_STATUS:
+                    if body == b"server_encoding\0SQL_ASCII\0":
+                        self.has_no_encoding = True
+                elif kind == _COPY_IN_RESPONSE:
                     error = self._copy_in(copied)
-                elif kind == b"E":
+                elif kind == _ERROR_RESPONSE:
                     error = _error(body)
         except OSError as lost:
             error = error or GuestError(f"PostgreSQL does not answer: {lost}")
@@ -110,13 +130,13 @@ class Connection:
         return rows
 
     def _copy_in(self, copied: Iterable[bytes]) -> SqlError | None:
-        """Send the data of COPY, and stop at the server's first error.
+        """Send the data of COPY. Stop at the server's first error, and return that.
 
         It reads while it sends. A server that sends notices would otherwise wait for us, and we for it.
         """
         for data in copied:
             for start in range(0, len(data), COPY_MESSAGE_BYTES):
-                unsent = memoryview(_message(b"d", data[start : start + COPY_MESSAGE_BYTES]))
+                unsent = memoryview(_message(_COPY_DATA, data[start : start + COPY_MESSAGE_BYTES]))
                 error = None
                 while unsent:
                     readable, _, _ = select.select([self._peer], [self._peer], [])
@@ -124,17 +144,18 @@ class Connection:
                         error = self._skip_notices()
                         continue
                     with suppress(BlockingIOError):
-                        unsent = unsent[self._peer.send(unsent, socket.MSG_DONTWAIT) :]
+                        sent_bytes = self._peer.send(unsent, socket.MSG_DONTWAIT)
+                        unsent = unsent[sent_bytes:]
                 if error:
                     return error
-        self._send(b"c", b"")
+        self._send(_COPY_DONE, b"")
         return None
 
     def _skip_notices(self) -> SqlError | None:
-        """Read the messages that have arrived, up to an error."""
+        """Discard the messages that have arrived. If one is an error, stop there and return it."""
         while True:
             kind, body = self._receive()
-            if kind == b"E":
+            if kind == _ERROR_RESPONSE:
                 return _error(body)
             if not self._received:
                 return None
@@ -143,12 +164,15 @@ class Connection:
         self._peer.sendall(_message(kind, body))
 
     def _receive(self) -> tuple[bytes, bytes]:
+        """Wait for the server's next message, and return its type and body."""
         kind, length = struct.unpack("!cI", self._read(5))
         return kind, self._read(length - 4)
 
     def _read(self, length: int) -> bytes:
+        """Return exactly so many bytes from the server. Raises ConnectionError if it closes the connection first."""
         while len(self._received) < length:
-            if not (more := self._peer.recv(1 << 16)):
+            more = self._peer.recv(1 << 16)
+            if not more:
                 raise ConnectionError("it has closed the connection")
             self._received += more
         taken = bytes(self._received[:length])
@@ -157,22 +181,28 @@ class Connection:
 
 
 def _message(kind: bytes, body: bytes) -> bytes:
+    """Frame a message: its type, its length and its body."""
     return kind + struct.pack("!I", len(body) + 4) + body
 
 
 def _error(body: bytes) -> SqlError:
+    """Parse the body of an ErrorResponse."""
     fields = {each[:1]: each[1:] for each in body.decode(errors="replace").split("\0")}
     code = fields["C"]
     kind = _KINDS.get(code) or _KINDS.get(code[:2], "unavailable")
-    return SqlError(fields["M"], kind, code, fields.get("W") or fields.get("D", ""))
+    where_or_detail = fields.get("W") or fields.get("D", "")
+    return SqlError(fields["M"], kind, code, where_or_detail)
 
 
 def _row(body: bytes) -> list[str]:
-    values, at = [], 2
+    """Parse the body of a DataRow into its values. NULL becomes empty text."""
+    values = []
+    at = 2  # after the count of columns
     while at < len(body):
-        length = max(0, struct.unpack_from("!i", body, at)[0])
-        values.append(body[at + 4 : at + 4 + length].decode(errors="surrogateescape"))
-        at += 4 + length
+        (length,) = struct.unpack_from("!i", body, at)
+        start = at + 4
+        at = start + max(0, length)  # NULL has a length of -1
+        values.append(body[start:at].decode(errors="surrogateescape"))
     return values
 
 
@@ -180,7 +210,8 @@ def _row(body: bytes) -> list[str]:
 def connect(
     machine: Machine, database: str = "postgres", timeout_s: float | None = 120, user: str = SUPERUSER
 ) -> Iterator[Connection]:
-    """Open a session. Only the superuser may choose what is logged."""
+    """Open a session over the local socket, with the settings of SESSION. Raises GuestError if PostgreSQL is down."""
+    # Only the superuser may choose what is logged.
     privileged = () if user == SUPERUSER else ("log_", "pg_stat_statements.")
     settings = {name: value for name, value in SESSION.items() if not name.startswith(privileged)}
     with socket.socket(socket.AF_UNIX) as peer:
@@ -192,9 +223,9 @@ def connect(
         fields = {"user": user, "database": database, **settings}
         login = "".join(f"{name}\0{value}\0" for name, value in fields.items())
         connection = Connection(peer)
-        connection.exchange(b"", b"\0\3\0\0" + login.encode(errors="surrogateescape") + b"\0")
+        connection.exchange(_STARTUP, _PROTOCOL_VERSION + login.encode(errors="surrogateescape") + b"\0")
         if connection.has_no_encoding:  # its names may be no UTF-8
             connection.query("SET client_encoding = SQL_ASCII")
         yield connection
         with suppress(OSError):
-            peer.send(b"X\0\0\0\4", socket.MSG_NOSIGNAL)
+            peer.send(_message(_TERMINATE, b""), socket.MSG_NOSIGNAL)

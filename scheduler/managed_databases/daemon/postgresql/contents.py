@@ -48,10 +48,12 @@ _READ_OTHER_PAGES: Final = """
     CREATE FUNCTION pg_temp.read(regclass, text, text, int8, int8) RETURNS int8 AS 'pg_prewarm', 'pg_prewarm' LANGUAGE C;
     SELECT sum(pg_temp.read(oid, 'buffer', 'main', NULL, NULL)) FROM pg_class
     WHERE relkind IN ('i', 'm', 't') AND relpersistence <> 't'"""
-"""Of indexes, materialized views and long values. A temporary function leaves no extension behind."""
+"""Reads the pages of indexes, materialized views and long values. A temporary function leaves no extension behind."""
 
 
 class Contents:
+    """Lists and changes the instance's users and databases, one change at a time."""
+
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._changing = Lock()
@@ -59,12 +61,13 @@ class Contents:
         self._unshared_folder = machine.volume / "unshared"
 
     def close_system_databases(self) -> None:
-        """Once for each new cluster."""
+        """Keep ordinary users out of `postgres` and `template1`. That happens only once for each new cluster."""
         with connect(self._machine) as connection:
             if connection.query("SELECT FROM pg_database WHERE datname = 'postgres' AND datacl IS NULL"):
                 connection.query("REVOKE ALL ON DATABASE postgres, template1 FROM PUBLIC")
 
     def answer(self, call: GuestCall[Any]) -> object:
+        """Handle a call about users, databases or the superuser's password. Only the listings return something."""
         with connect(self._machine) as connection:
             if isinstance(call, ListUsers):
                 return tuple(DatabaseUser(name, tuple(granted)) for name, granted in users_of(connection).items())
@@ -86,9 +89,13 @@ class Contents:
         return None
 
     def check(self) -> str:
-        """Reads every table. Not with SELECT, whose planning can call a user's function with the superuser's rights."""
+        """Read every table and index, so that their checksums are verified. Returns the counts of what was read, in words.
+
+        It uses no SELECT, whose planning can call a user's function with the superuser's rights.
+        """
         with connect(self._machine) as connection:
-            names, database_count = _connectable(connection), len(_owners(connection))
+            names = _connectable(connection)
+            database_count = len(_owners(connection))
         table_count = 0
         for name in names:
             with connect(self._machine, name, timeout_s=None) as connection:
@@ -98,34 +105,30 @@ class Contents:
                 )
                 for table, is_own in tables:
                     connection.query(f"COPY {table} TO '/dev/null'")
-                    table_count += is_own == "t"
+                    if is_own == "t":
+                        table_count += 1
                 connection.query(_READ_OTHER_PAGES)
-        return f"{database_count} database{'s' * (database_count != 1)}, {table_count} table{'s' * (table_count != 1)}"
+        databases_text = "1 database" if database_count == 1 else f"{database_count} databases"
+        tables_text = "1 table" if table_count == 1 else f"{table_count} tables"
+        return f"{databases_text}, {tables_text}"
 
     def _add(self, connection: Connection, call: Add) -> None:
-        existing, roles = _owners(connection), connection.column("SELECT rolname FROM pg_roles")
+        """Create the call's databases and users, and give each user its databases. All is checked before any change."""
+        existing = _owners(connection)
+        roles = _role_names(connection)
         databases = [each.name for each in call.databases]
+        users = [each.name for each in call.users]
         check_new("database", databases, RESERVED_DATABASE, () if call.exist_ok else existing)
-        check_new("user", [each.name for each in call.users], RESERVED_USER, () if call.exist_ok else roles)
+        check_new("user", users, RESERVED_USER, () if call.exist_ok else roles)
         available = {*existing, *databases}
         if not call.exist_ok:
-            _check_present("database", (name for user in call.users for name in user.databases), available)
-        logins = [
-            f"{'ALTER' if user.name in roles else 'CREATE'} ROLE {identifier(user.name)} LOGIN {_password(user.verifier)}"
-            for user in call.users
-        ]
-        creations = {
-            each.name: create_statement(connection, each) for each in call.databases if each.name not in existing
-        }
-        created = []
-        try:
-            for name, statement in creations.items():
-                connection.query(statement)
-                created.append(name)
-        except GuestError:
-            for name in created:
-                delete_database(connection, name)
-            raise
+            for user in call.users:
+                _check_present("database", user.databases, available)
+        logins = []
+        for user in call.users:
+            verb = "ALTER" if user.name in roles else "CREATE"
+            logins.append(f"{verb} ROLE {identifier(user.name)} LOGIN {_password(user.verifier)}")
+        _create_databases(connection, [each for each in call.databases if each.name not in existing])
         for name in databases:
             self._ensure_database_role(connection, name)
         connection.query("; ".join(logins))
@@ -134,13 +137,17 @@ class Contents:
                 self._grant(connection, user.name, name)
 
     def _ensure_database_role(self, connection: Connection, database: str) -> str:
-        """Return the database's role. One that was made with SQL gets a role now, and its owner becomes a member."""
-        if (former := _owners(connection)[database]).startswith(OWNER_PREFIX):
+        """Return the role that owns the database. A database without one gets it now, and its owner becomes a member."""
+        former = _owners(connection)[database]
+        if former.startswith(OWNER_PREFIX):
             return former
         role = OWNER_PREFIX + os.urandom(6).hex()
         name = identifier(database)
-        statements = [f"CREATE ROLE {role}", f"ALTER DATABASE {name} OWNER TO {role}"]
-        statements.append(f"REVOKE ALL ON DATABASE {name} FROM PUBLIC")
+        statements = [
+            f"CREATE ROLE {role}",
+            f"ALTER DATABASE {name} OWNER TO {role}",
+            f"REVOKE ALL ON DATABASE {name} FROM PUBLIC",
+        ]
         if connection.query(f"SELECT FROM pg_authid WHERE rolname = {literal(former)} AND NOT rolsuper"):
             statements.append(f"GRANT {role} TO {identifier(former)}")
         connection.query("; ".join(statements))
@@ -166,7 +173,7 @@ class Contents:
             sharing.hand_over_objects_of(inside, user, role, self._share_until_s)
 
     def resume_sharing(self) -> None:
-        """Go on with what a grant could not hand over. Raises GuestError while some of it is still in use."""
+        """Hand the objects that a grant has left over to their database's role. Raises GuestError while some are in use."""
         in_use = []
         for reminder in self._unshared_folder.glob("*.name"):
             database = reminder.read_text()
@@ -185,12 +192,14 @@ class Contents:
             raise GuestError(f"tables of {min(in_use)} are in use, so not all of its users can alter them yet")
 
     def _change_user(self, connection: Connection, call: ChangeUser) -> None:
-        owners, user = _owners(connection), identifier(call.name)
+        """Grant and revoke a user's databases, and then change its password and name, as far as the call asks."""
+        owners = _owners(connection)
+        user = identifier(call.name)
         _check_present("user", [call.name], users_of(connection))
         _check_present("database", (*call.granted, *call.revoked), owners)
         statements = [f"ALTER ROLE {user} {_password(call.verifier)}"] if call.verifier else []
         if call.new_name not in ("", call.name):
-            check_new("user", [call.new_name], RESERVED_USER, connection.column("SELECT rolname FROM pg_roles"))
+            check_new("user", [call.new_name], RESERVED_USER, _role_names(connection))
             statements.append(f"ALTER ROLE {user} RENAME TO {identifier(call.new_name)}")
         for name in call.granted:
             self._grant(connection, call.name, name)
@@ -199,6 +208,7 @@ class Contents:
         connection.query("; ".join(statements))
 
     def _delete_user(self, connection: Connection, name: str) -> None:
+        """End a user's sessions, give its objects to the roles of their databases, and drop it."""
         _check_present("user", [name], users_of(connection))
         user = identifier(name)
         # The user stays listed until it is dropped, so that an interrupted deletion can be repeated.
@@ -218,8 +228,10 @@ class Contents:
 
 
 def check_new(noun: str, names: list[str], reserved: re.Pattern[str], existing: Collection[str]) -> None:
+    """Raise GuestError if a name of a new user or database is malformed, reserved, taken or given twice."""
     for name in names:
-        if not 0 < len(name.encode()) <= NAME_BYTES_MAX or re.search(r"[\x00-\x1f]", name):
+        has_valid_length = 0 < len(name.encode()) <= NAME_BYTES_MAX
+        if not has_valid_length or re.search(r"[\x00-\x1f]", name):
             raise GuestError(f"a {noun}'s name has 1 to {NAME_BYTES_MAX} bytes and no control character", "invalid")
         if reserved.fullmatch(name):
             raise GuestError(f"the {noun} name {name!r} is reserved", "invalid")
@@ -228,39 +240,53 @@ def check_new(noun: str, names: list[str], reserved: re.Pattern[str], existing: 
 
 
 def _check_present(noun: str, names: Iterable[str], existing: Collection[str]) -> None:
+    """Raise GuestError unless all of these users or databases exist."""
     for name in names:
         if name not in existing:
             raise GuestError(f"there is no {noun} {name!r}", "missing")
 
 
 def _password(verifier: str) -> str:
-    """PostgreSQL would take anything but a verifier for the password itself."""
+    """Return the clause `PASSWORD '...'` for a SCRAM verifier.
+
+    Raises GuestError for any other text, which PostgreSQL would take for the password itself.
+    """
     if not _VERIFIER.fullmatch(verifier):
         raise GuestError("that is no SCRAM verifier", "invalid")
     return f"PASSWORD {literal(verifier)}"
 
 
+def _role_names(connection: Connection) -> list[str]:
+    return connection.column("SELECT rolname FROM pg_roles")
+
+
 def _owners(connection: Connection) -> dict[str, str]:
+    """Return the owner of each database that users see, by the database's name."""
     rows = connection.query(f"SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE {_LISTED}")
     return {name: owner for name, owner in rows}  # noqa: C416 (a row is a list)
 
 
 def _connectable(connection: Connection) -> list[str]:
+    """Return the databases that accept connections, except templates and those that are being imported."""
     condition = f"datallowconn AND NOT datistemplate AND NOT {IS_BEING_IMPORTED}"
     return connection.column(f"SELECT datname FROM pg_database WHERE {condition}")
 
 
 def users_of(connection: Connection) -> dict[str, list[str]]:
+    """Return the instance's ordinary users by name, each with the databases in which it has all rights."""
     users: dict[str, list[str]] = {}
     for name, database in connection.query(
         f"SELECT rolname, datname FROM pg_roles r LEFT JOIN pg_database ON {_LISTED} AND pg_has_role(r.oid, datdba, 'USAGE')"
         f" WHERE rolcanlogin AND rolname NOT IN ('{SUPERUSER}', '{ROOT}') AND rolname !~ '^{OWNER_PREFIX}' ORDER BY 1, 2"
     ):
-        users.setdefault(name, []).extend([database] if database else [])
+        granted = users.setdefault(name, [])
+        if database:
+            granted.append(database)
     return users
 
 
 def databases_of(connection: Connection) -> tuple[LogicalDatabase, ...]:
+    """Return the databases that users see, with their encodings, collations and sizes."""
     # PostgreSQL 17 has renamed the column of the ICU locale.
     rows = connection.query(
         "SELECT datname, pg_encoding_to_char(encoding),"
@@ -272,18 +298,37 @@ def databases_of(connection: Connection) -> tuple[LogicalDatabase, ...]:
 
 def create_statement(connection: Connection, database: LogicalDatabase) -> str:
     """Return the statement that creates a database. A language's collation comes from ICU."""
-    encoding, collation = database.encoding or "UTF8", database.collation
+    encoding = database.encoding or "UTF8"
+    collation = database.collation
     statement = f"CREATE DATABASE {identifier(database.name)} TEMPLATE template0 ENCODING {literal(encoding)}"
-    if collation in ("C", "POSIX") or encoding.upper().replace("-", "") not in ("UTF8", "UNICODE"):
+    is_utf8 = encoding.upper().replace("-", "") in ("UTF8", "UNICODE")
+    if collation in ("C", "POSIX") or not is_utf8:
         statement += " LOCALE 'C'"
-    if (language := collation.partition(".")[0].replace("_", "-")) in ("", "C", "POSIX"):
+    language = collation.partition(".")[0].replace("_", "-")
+    if language in ("", "C", "POSIX"):
         return statement
-    if not connection.query(f"SELECT FROM pg_collation WHERE collname = {literal(f'{language}-x-icu')}"):
+    icu_name = f"{language}-x-icu"
+    if not connection.query(f"SELECT FROM pg_collation WHERE collname = {literal(icu_name)}"):
         raise GuestError(f"there is no collation {collation!r}; use C, C.UTF-8 or a language such as en-US", "invalid")
     return f"{statement} LOCALE_PROVIDER icu ICU_LOCALE {literal(language)}"
 
 
+def _create_databases(connection: Connection, databases: Iterable[LogicalDatabase]) -> None:
+    """Create all of these databases. If one fails, drop the earlier ones again."""
+    statements = {each.name: create_statement(connection, each) for each in databases}
+    created = []
+    try:
+        for name, statement in statements.items():
+            connection.query(statement)
+            created.append(name)
+    except GuestError:
+        for name in created:
+            delete_database(connection, name)
+        raise
+
+
 def delete_database(connection: Connection, name: str) -> None:
+    """Drop a database, even with clients in it. Its role goes too, unless something else depends on that."""
     owners = _owners(connection)
     _check_present("database", [name], owners)
     connection.query(f"DROP DATABASE {identifier(name)} WITH (FORCE)")
@@ -294,6 +339,7 @@ def delete_database(connection: Connection, name: str) -> None:
 
 
 def _set_root(connection: Connection, verifier: str) -> None:
+    """Set the password of `postgres` and `root`. An empty verifier removes it, and ends their clients' sessions."""
     password = _password(verifier) if verifier else "PASSWORD NULL"
     verb = "ALTER" if connection.query(f"SELECT FROM pg_roles WHERE rolname = '{ROOT}'") else "CREATE"
     connection.query(f"ALTER ROLE {SUPERUSER} {password}; {verb} ROLE {ROOT} SUPERUSER LOGIN {password}")

@@ -32,7 +32,7 @@ from scheduler.managed_databases.daemon.postgresql.pgbackrest import Repository
 from scheduler.managed_databases.guest_protocol import TRANSFER_PIECE_BYTES, StartExport, piece_path
 
 PIECE_BYTES: Final = 16 << 20
-"""For a new major version. The two images may be of different releases, so it never changes."""
+"""The length of a piece for a new major version. The two images may be of different releases, so it never changes."""
 LOCK_WAIT_MS: Final = 120_000
 TRY_COUNT: Final = 20
 RETRY_S: Final = 5.0
@@ -41,17 +41,17 @@ ARRIVAL_S_MAX: Final = 900.0
 _HEADING_BYTES_MAX: Final = 256
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _OPTIONS: Final = " ".join(f"--{k}={v}".replace(" ", r"\ ") for k, v in SESSION.items() if k != "client_encoding")
-"""Each database is dumped in its own encoding."""
+"""The settings of a dump's sessions. They lack an encoding, because each database is dumped in its own."""
 
 
 def export(repository: Repository, name: str) -> None:
-    """Store all databases and roles for a new major version. Quoted names are safe from its new keywords."""
+    """Dump all databases and roles into the repository, for a new major version. Quoted names are safe from its keywords."""
     with _dump(repository.machine, "pg_dumpall", "--quote-all-identifiers") as dump:
         _store(repository, name, dump, PIECE_BYTES, lambda done_bytes: None)
 
 
 def export_for_user(repository: Repository, call: StartExport, report: Callable[[int], None]) -> int:
-    """Store a dump, and return its length. `report` is told the length so far."""
+    """Dump one database or all into the repository, and return the dump's length. `report` is told the length so far."""
     if call.format not in ("plain", "custom", "tar"):
         raise GuestError(f"this image knows no format {call.format!r}", "invalid")
     if call.database:
@@ -73,6 +73,7 @@ def arriving_pieces(repository: Repository, name: str, check_running: Callable[[
     """Yield the pieces of an import while its user is still sending them. `check_running` raises to end a wait."""
 
     def fetch(path: str) -> bytes:
+        """Return a piece as soon as it is in the repository. Raises GuestError if it does not arrive in time."""
         give_up_s = time.monotonic() + ARRIVAL_S_MAX
         pause_s = 0.1
         while True:
@@ -92,7 +93,10 @@ def arriving_pieces(repository: Repository, name: str, check_running: Callable[[
 def _store(
     repository: Repository, name: str, dump: Callable[[int], bytes], piece_bytes: int, report: Callable[[int], None]
 ) -> int:
-    """Store pieces, and return their length. Each names this dump in its first line: a repeated one overwrites them."""
+    """Read a dump through `dump`, store it in pieces, and return its length. `report` is told the length so far.
+
+    Each piece names this dump in its first line, because a repeated dump overwrites the pieces.
+    """
     heading = f"-- {os.urandom(16).hex()}\n".encode()
     done_bytes = 0
     for index in itertools.count():
@@ -106,7 +110,10 @@ def _store(
 
 
 def _transfer(repository: Repository, command: str, path: str, given: bytes = b"") -> bytes:
-    """It outlasts a short outage of the store, which would otherwise waste hours of work."""
+    """Run pgBackRest's `repo-put` or `repo-get` on one file, with retries, and return its output.
+
+    The retries outlast a short outage of the store, which would otherwise waste hours of work.
+    """
     for _ in range(TRY_COUNT):
         process = repository.machine.start(*repository.command(command, path), stdin=subprocess.PIPE)
         output, errors = process.communicate(given)
@@ -118,10 +125,12 @@ def _transfer(repository: Repository, command: str, path: str, given: bytes = b"
 
 
 def _put(repository: Repository, path: str, content: bytes) -> None:
+    """Compress a piece with gzip, and store it in the repository."""
     _transfer(repository, "repo-put", path, zlib.compress(content, 1, _GZIP))
 
 
 def _pieces(repository: Repository, name: str) -> Iterator[bytes]:
+    """Yield the data of a stored export for a new major version, piece by piece."""
     return _unpacked(name, lambda path: _transfer(repository, "repo-get", path), PIECE_BYTES)
 
 
@@ -129,9 +138,11 @@ def _unpacked(name: str, fetch: Callable[[str], bytes], piece_bytes: int) -> Ite
     """Yield the data of a dump's pieces. The next one is fetched while the caller loads this one."""
 
     def read(index: int) -> tuple[bytes, bytes]:
+        """Fetch and decompress one piece. Returns its first line and its data."""
         unpacker = zlib.decompressobj(_GZIP)
         try:
-            content = unpacker.decompress(fetch(piece_path(name, index)), piece_bytes + _HEADING_BYTES_MAX)
+            packed = fetch(piece_path(name, index))
+            content = unpacker.decompress(packed, piece_bytes + _HEADING_BYTES_MAX)
         except zlib.error as error:
             raise GuestError(f"the dump is damaged: {error}") from None
         if not unpacker.eof:
@@ -157,7 +168,10 @@ def _unpacked(name: str, fetch: Callable[[str], bytes], piece_bytes: int) -> Ite
 
 @contextmanager
 def _dump(machine: Machine, program: str, *options: str, database: str = "") -> Iterator[Callable[[int], bytes]]:
-    """Run a dump program, and give a function that reads its output. That returns less only after a success."""
+    """Run pg_dump or pg_dumpall, and yield a function that reads so many bytes of its output.
+
+    That function returns fewer only at the end of a dump that succeeded. Otherwise it raises GuestError.
+    """
     login = (f"--host={machine.runtime}", f"--port={machine.port}", f"--username={SUPERUSER}")
     # The database is named in a variable, because an argument with `=` would be read as a connection string.
     variables = {"PGOPTIONS": _OPTIONS, "PGDATABASE": database or "postgres", "TMPDIR": str(machine.home)}
@@ -170,8 +184,10 @@ def _dump(machine: Machine, program: str, *options: str, database: str = "") -> 
         def read(length: int) -> bytes:
             piece = output.read(length)
             if len(piece) < length and process.wait():
-                errors.seek(max(0, errors.seek(0, os.SEEK_END) - 4096))
-                raise _dump_failure(program, process.returncode, errors.read().decode(errors="replace"))
+                errors_bytes = errors.seek(0, os.SEEK_END)
+                errors.seek(max(0, errors_bytes - 4096))
+                last_messages = errors.read().decode(errors="replace")
+                raise _dump_failure(program, process.returncode, last_messages)
             return piece
 
         try:

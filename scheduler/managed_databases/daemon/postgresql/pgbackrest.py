@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -38,18 +39,34 @@ OPTIONS: Final = {
 
 
 def usable_backups(stanza: dict[str, Any]) -> tuple[Backup, ...]:
-    """From the output of `info`, oldest first: the backups whose log begins in the archive."""
-    oldest = min((each["min"] for each in stanza["archive"] if each["min"]), default=None)
+    """Return the backups in the output of `info` whose log begins in the archive, oldest first."""
+    first_segments = [each["min"] for each in stanza["archive"] if each["min"]]
+    if not first_segments:
+        return ()
+    oldest_segment = min(first_segments)
     return tuple(
-        Backup(each["type"] == "full", each["timestamp"]["stop"], each["info"]["repository"]["delta"])
+        Backup(
+            is_full=each["type"] == "full",
+            ended_s=each["timestamp"]["stop"],
+            stored_bytes=each["info"]["repository"]["delta"],
+        )
         for each in stanza["backup"]
-        if oldest and oldest <= each["archive"]["start"]
+        if oldest_segment <= each["archive"]["start"]
     )
 
 
 def _segment_number(name: str) -> int:
-    """A repository has one timeline, and segments of 16 MiB."""
+    """Return the position of a log segment in the sequence of all, from its name.
+
+    A repository has one timeline, and segments of 16 MiB.
+    """
     return int(name[8:16], 16) * 256 + int(name[16:24], 16)
+
+
+def _section(title: str, options: Mapping[str, object]) -> str:
+    """Return one section of pgBackRest's configuration file."""
+    lines = [f"{name}={value}\n" for name, value in options.items()]
+    return f"[{title}]\n" + "".join(lines)
 
 
 @dataclass(frozen=True)
@@ -64,7 +81,10 @@ class Repository:
         return self.machine.runtime / f"{self.role}.conf"
 
     def configure(self, store: Store, bucket: str, path: str) -> None:
-        machine, authority = self.machine, self.machine.runtime / "store.crt"
+        """Write the configuration file for this bucket and path, the store's certificate, and its entry in `hosts`."""
+        machine = self.machine
+        authority = machine.runtime / "store.crt"
+        tls = {"repo1-storage-ca-file": authority} if store.certificate else {"repo1-storage-verify-tls": "n"}
         options = OPTIONS | {
             "repo1-s3-endpoint": STORE_NAME if machine.hosts else store.address,
             "repo1-storage-port": store.port,
@@ -73,7 +93,7 @@ class Repository:
             "repo1-s3-key": store.access_key,
             "repo1-s3-key-secret": store.secret_key,
             "repo1-path": f"/{path.strip('/')}",
-            **({"repo1-storage-ca-file": authority} if store.certificate else {"repo1-storage-verify-tls": "n"}),
+            **tls,
             "lock-path": machine.runtime / "lock",
             "spool-path": machine.runtime / "spool",
         }
@@ -86,29 +106,32 @@ class Repository:
         if any(re.search(r"\s", str(value)) for value in (store.address, *options.values())):
             raise GuestError("the store's address, key or path has white space", "invalid")
         if machine.hosts:
-            replace_file(
-                machine.hosts, f"127.0.0.1 localhost\n{store.address} {STORE_NAME}\n".encode(), machine.account
-            )
+            hosts = f"127.0.0.1 localhost\n{store.address} {STORE_NAME}\n"
+            replace_file(machine.hosts, hosts.encode(), machine.account)
         machine.write(authority, store.certificate)
-        lines = ["[global]", *(f"{k}={v}" for k, v in options.items())]
-        lines += [f"[{STANZA}]", *(f"{k}={v}" for k, v in database.items())]
-        machine.write(self._file, "\n".join(lines) + "\n")
+        machine.write(self._file, _section("global", options) + _section(STANZA, database))
 
     def command(self, *arguments: str) -> tuple[str, ...]:
+        """Return the command line that runs pgBackRest on this repository."""
         return ("pgbackrest", f"--config={self._file}", f"--stanza={STANZA}", *arguments)
 
     def shell_command(self, *arguments: str) -> str:
+        """Return `command` quoted for a shell, as PostgreSQL's settings need it."""
         return shlex.join(self.command(*arguments))
 
     def run(self, *arguments: str, given: bytes = b"") -> str:
+        """Run pgBackRest with `given` as its input, and return its output. Raises ProgramError if it fails."""
         return self.machine.run(*self.command(*arguments), given=given)
 
     def backups(self) -> tuple[Backup, ...]:
-        """Raises GuestError if the repository can't be read. One that does not exist has none."""
+        """Return the usable base backups, oldest first. A repository that does not exist has none.
+
+        Raises GuestError if the repository can't be read.
+        """
         return usable_backups(self._info())
 
     def has_log_until(self, segment: str) -> bool:
-        """Whether the archive has every segment from the newest backup's start to this one."""
+        """Tell whether the archive has every segment from the newest backup's start to this one."""
         stanza = self._info()
         first = max((_segment_number(each["archive"]["start"]) for each in stanza["backup"]), default=0)
         last = _segment_number(segment)
@@ -117,10 +140,12 @@ class Repository:
         for folder in range(first // 256, last // 256 + 1):
             for archive in stanza["archive"]:
                 listing = self.run("repo-ls", f"archive/{STANZA}/{archive['id']}/{segment[:8]}{folder:08X}")
-                found.update(map(_segment_number, re.findall(r"^([0-9A-F]{24})-", listing, re.MULTILINE)))
+                names = re.findall(r"^([0-9A-F]{24})-", listing, re.MULTILINE)
+                found.update(map(_segment_number, names))
         return found.issuperset(range(first, last + 1))
 
     def _info(self) -> dict[str, Any]:
+        """Return what `pgbackrest info` says of the repository. Raises GuestError if that can't be read."""
         stanzas: list[dict[str, Any]] = json.loads(self.run("info", "--output=json"))
         (stanza,) = stanzas
         status = stanza["repo"][0]["status"]

@@ -22,7 +22,10 @@ REPORT_EVERY_S: Final = 5.0
 
 
 def check_source(machine: Machine, store: Store, source: Source) -> None:
-    """Raises GuestError unless the store answers for the source."""
+    """Configure pgBackRest for the source's repository, and raise GuestError unless the store answers for it.
+
+    An empty source needs no repository.
+    """
     if source.kind != "empty":
         repository = Repository(machine, "source")
         repository.configure(store, source.bucket, source.path)
@@ -30,7 +33,7 @@ def check_source(machine: Machine, store: Store, source: Source) -> None:
 
 
 def prepare(machine: Machine, server: Server, source: Source, report: Callable[[str], None], log: Log) -> None:
-    """Fill the scratch folder, and check what was restored or imported."""
+    """Fill the scratch folder with a new, restored or imported cluster, check it, and shut it down."""
     try:
         if source.kind == "restore":
             for name in recovery.restore(machine, server, source.moment_s, report):
@@ -42,7 +45,8 @@ def prepare(machine: Machine, server: Server, source: Source, report: Callable[[
             if source.kind == "import":
                 report("importing the data")
                 server.start_privately(machine.scratch, {"max_wal_size": "256MB"})
-                log.write(dumps.load(Repository(machine, "source"), source.name, _throttled(report)))
+                summary = dumps.load(Repository(machine, "source"), source.name, _throttled(report))
+                log.write(summary)
         else:
             raise GuestError(f"this image knows no source {source.kind!r}", "invalid")
     finally:

@@ -70,6 +70,7 @@ def restore(machine: Machine, server: Server, moment_s: float, report: Callable[
 
 
 def time_text(moment_s: float) -> str:
+    """Write seconds since 1970 as a timestamp of PostgreSQL, in UTC and with microseconds."""
     seconds, microseconds = divmod(round(moment_s * 1e6), 10**6)
     return time.strftime(f"%F %T.{microseconds:06}+00", time.gmtime(seconds))
 
@@ -82,7 +83,7 @@ def _recover(
     try:
         repository.run("restore", "--type=time", f"--target={moment}", "--target-timeline=current")
     except ProgramError as error:
-        if "unable to find backup set" in str(error):
+        if _says_no_base_backup(error):
             raise GuestError("there is no base backup before that moment; restore an earlier or a later one") from None
         raise
     report("replaying the write-ahead log")
@@ -90,11 +91,21 @@ def _recover(
     try:
         server.start_privately(repository.machine.scratch, {**RECOVERY, **target, "restore_command": fetch})
     except GuestError as error:
-        if "recovery ended before configured recovery target" in str(error):
+        if _says_log_ended_early(error):
             raise GuestError(
                 "the archive lacks a part of the log before that moment; restore an earlier or a later one"
             ) from None
         raise
+
+
+def _says_no_base_backup(error: ProgramError) -> bool:
+    """Tell whether pgBackRest has found no backup before the target. Only its text says so."""
+    return "unable to find backup set" in str(error)
+
+
+def _says_log_ended_early(error: GuestError) -> bool:
+    """Tell whether PostgreSQL ran out of log before the recovery's target. Only the text of its log says so."""
+    return "recovery ended before configured recovery target" in str(error)
 
 
 def _half_dropped(machine: Machine) -> list[str]:
@@ -112,6 +123,7 @@ def _half_dropped(machine: Machine) -> list[str]:
 
 
 def _check_files(machine: Machine, database: str) -> None:
+    """Raise GuestError unless a restored database accepts a connection, and has a file for each table and index."""
     try:
         with connect(machine, database, timeout_s=None) as inside:
             relations = inside.query(
@@ -128,7 +140,8 @@ def _last_safe_position(repository: Repository) -> int:
     """Return the position of the last `_SAFE_RECORD` that the finished recovery has replayed."""
     machine = repository.machine
     history = max((machine.scratch / "pg_wal").glob("*.history"))
-    timeline, end_text, _ = history.read_text().strip().splitlines()[-1].split("\t")
+    last_switch = history.read_text().strip().splitlines()[-1]
+    timeline, end_text, _ = last_switch.split("\t")
     end = _position(end_text)
     folder = machine.scratch / "pg_wal" / "searched"
     machine.make_folder(folder)
@@ -149,9 +162,11 @@ def _last_safe_position(repository: Repository) -> int:
 
 
 def _position(text: str) -> int:
+    """Parse a position in the write-ahead log (an LSN), such as `0/16B3748`."""
     high, low = text.split("/")
     return int(high, 16) << 32 | int(low, 16)
 
 
 def _position_text(position: int) -> str:
+    """Write a position in the write-ahead log (an LSN) as PostgreSQL does."""
     return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"

@@ -62,6 +62,7 @@ _STATISTICS: Final = f"""
 
 
 def settings_file(settings: Mapping[str, str]) -> str:
+    """Return the text of postgresql.conf for these settings. Raises GuestError for a name that can't be set."""
     lines = []
     for name, value in settings.items():
         if not re.fullmatch(r"(?!include|data_directory)[a-z_][a-z0-9_.]*", name, re.IGNORECASE | re.ASCII):
@@ -72,22 +73,46 @@ def settings_file(settings: Mapping[str, str]) -> str:
 
 
 def access_file(allowed: Sequence[str]) -> str:
-    """Only the engine's own account can reach the socket. A role without a password can't log in from elsewhere."""
+    """Return the text of pg_hba.conf, which lets these networks log in with TLS and a password.
+
+    The local socket needs no password: only the engine's own account can reach it. A role without a password can't log in
+    from elsewhere. Raises GuestError for a malformed network.
+    """
     try:
         networks = [ipaddress.ip_network(each.partition("%")[0], strict=False) for each in allowed]
     except ValueError as error:
         raise GuestError(str(error), "invalid") from None
-    return "local all all trust\n" + "".join(f"hostssl all all {each} scram-sha-256\n" for each in networks)
+    remote = "".join(f"hostssl all all {each} scram-sha-256\n" for each in networks)
+    return f"local all all trust\n{remote}"
 
 
 def check_configuration(wanted: Configure) -> None:
+    """Raise GuestError if the name of a setting or an allowed network can't go into PostgreSQL's files."""
     settings_file(wanted.settings)
     access_file(wanted.allowed)
 
 
+def _is_ready(folder: Path, pid: int) -> bool:
+    """Tell whether the lock file in a data directory says that this process accepts connections."""
+    try:
+        lines = (folder / "postmaster.pid").read_text().split("\n")
+    except FileNotFoundError:
+        return False
+    return lines[0] == str(pid) and lines[7:8] == ["ready   "]
+
+
+def _failure_reasons(log_entries: Sequence[str]) -> list[str]:
+    """Return the messages in the log that say why PostgreSQL did not start."""
+    matches = [_REASON.search(entry) for entry in log_entries]
+    return [match[match.lastindex or 0] for match in matches if match]
+
+
 class Server:
+    """Starts, reloads and stops PostgreSQL's process."""
+
     def __init__(self, machine: Machine, log: Log) -> None:
-        self._machine, self._log = machine, log
+        self._machine = machine
+        self._log = log
         self._process: subprocess.Popen[bytes] | None = None
         self._folder = machine.data
         self._started_with: Mapping[str, str] = {}
@@ -97,13 +122,14 @@ class Server:
         return self._process is not None and self._process.poll() is None
 
     def forget_last_boot(self) -> None:
-        """The process id in a lock file from before the mount can be another process's by now."""
+        """Delete PostgreSQL's lock file from before the mount. Its process id can be another process's by now."""
         (self._machine.data / "postmaster.pid").unlink(missing_ok=True)
 
     def start(self, wanted: Configure) -> None:
-        """Returns when clients can connect."""
+        """Start PostgreSQL on the data directory, and return when clients can connect. Raises GuestError if it fails."""
         machine = self._machine
-        found, own = (machine.data / "PG_VERSION").read_text().strip(), machine.programs.parent.name
+        found = (machine.data / "PG_VERSION").read_text().strip()
+        own = machine.programs.parent.name
         if found != own:
             raise GuestError(f"the volume has data of PostgreSQL {found}, and this image has PostgreSQL {own}")
         self._write_files(wanted)
@@ -120,12 +146,15 @@ class Server:
         self._started_with = wanted.settings
 
     def start_privately(self, folder: Path, settings: Mapping[str, str]) -> None:
-        """Without clients, archiving, or the instance's settings. Returns when recovery has ended."""
+        """Start PostgreSQL on a folder without clients, archiving or the instance's settings. Returns after its recovery."""
         self._write_settings(folder, {**PRIVATE, **settings}, ())
         self._launch(folder, {"listen_addresses": ""})
 
     def reload(self, wanted: Configure) -> tuple[bool, str]:
-        """Returns whether a restart is needed, and what is wrong with the settings. Ends sessions that are not allowed."""
+        """Put new settings in force without a restart, and end the sessions from addresses that are no longer allowed.
+
+        Returns whether a restart is needed, and what is wrong with the settings.
+        """
         self._write_files(wanted)
         self._signal(signal.SIGHUP)
         # The postmaster handles the signal before it accepts this connection, which inherits the result.
@@ -136,10 +165,14 @@ class Server:
             errors = connection.query("SELECT name, error FROM pg_file_settings WHERE error IS NOT NULL")
         # PostgreSQL keeps the flag of a setting that was added and removed again.
         needs_restart = any(wanted.settings.get(name) != self._started_with.get(name) for name in pending)
-        return needs_restart, "; ".join(f"{name}: {text}".lstrip(": ") for name, text in errors if name not in pending)
+        problems = [f"{name}: {text}".lstrip(": ") for name, text in errors if name not in pending]
+        return needs_restart, "; ".join(problems)
 
     def stop(self) -> None:
-        """A fast shutdown. It does not wait for a store that is away: unarchived log stays on the volume."""
+        """Shut PostgreSQL down in fast mode, and wait for that.
+
+        It does not wait for a store that is away: unarchived log stays on the volume.
+        """
         self._signal(signal.SIGINT)
         while self._process and self.is_running:
             with suppress(subprocess.TimeoutExpired):
@@ -152,6 +185,7 @@ class Server:
                 self._signal(signal.SIGQUIT)
 
     def with_statistics(self, status: Status) -> Status:
+        """Return the status with PostgreSQL's version, root's state, the data's size, and its counts of work and clients."""
         with connect(self._machine, timeout_s=10) as connection:
             ((version, has_root, size, connections, transactions),) = connection.query(_STATISTICS)
         return replace(
@@ -168,6 +202,7 @@ class Server:
             self._process.send_signal(number)
 
     def _write_files(self, wanted: Configure) -> None:
+        """Write the certificate, key, settings and allowed networks. A setting that would prevent a start is corrected."""
         machine = self._machine
         machine.write(machine.runtime / "server.crt", wanted.certificate)
         machine.write(machine.runtime / "server.key", wanted.private_key)
@@ -177,30 +212,33 @@ class Server:
         self._write_settings(machine.data, settings, wanted.allowed)
 
     def _write_settings(self, folder: Path, settings: Mapping[str, str], allowed: Sequence[str]) -> None:
+        """Write PostgreSQL's configuration files, and empty what ALTER SYSTEM has written in the data directory `folder`."""
         machine = self._machine
         chosen = {name: value for name, value in {**DEFAULTS, **settings}.items() if name not in FIXED}
         machine.write(machine.runtime / "postgresql.conf", settings_file(chosen))
         machine.write(machine.runtime / "pg_hba.conf", access_file(allowed))
         machine.write(machine.runtime / "pg_ident.conf", "")
         # What ALTER SYSTEM has written could keep PostgreSQL from starting, and nobody could repair that.
-        if (altered := folder / "postgresql.auto.conf").exists() and altered.stat().st_size:
+        altered = folder / "postgresql.auto.conf"
+        if altered.exists() and altered.stat().st_size:
             machine.write(altered, "")
 
     def _launch(self, folder: Path, options: Mapping[str, str]) -> None:
-        machine, since_bytes = self._machine, self._log.size_bytes()
+        """Start the process on a data directory, and wait until it is ready. If it exits, raise GuestError with why."""
+        machine = self._machine
+        since_bytes = self._log.size_bytes()
         places = {"data_directory": folder, "unix_socket_directories": machine.runtime, "port": machine.port}
         arguments = [f"--{name}={value}" for name, value in {**FIXED, **places, **options}.items()]
         with self._log.open() as log:
             command: tuple[str | Path, ...] = ("postgres", "-D", machine.runtime, *arguments)
             # It would pass a client's options on to the servers that its users connect it to.
             process = machine.start(*command, stdout=log, stderr=log, variables={"PGOPTIONS": ""})
-        self._process, self._folder = process, folder
+        self._process = process
+        self._folder = folder
         while process.poll() is None:
-            with suppress(FileNotFoundError):
-                lines = (folder / "postmaster.pid").read_text().split("\n")
-                if lines[0] == str(process.pid) and lines[7:8] == ["ready   "]:
-                    return
+            if _is_ready(folder, process.pid):
+                return
             machine.pause(0.2)
-        found = filter(None, map(_REASON.search, self._log.entries(since_bytes)))
-        reasons = "; ".join([each[each.lastindex or 0] for each in found][:3]) or f"exit code {process.returncode}"
-        raise GuestError(f"PostgreSQL did not start: {reasons[:500]}")
+        reasons = _failure_reasons(self._log.entries(since_bytes))
+        text = "; ".join(reasons[:3]) or f"exit code {process.returncode}"
+        raise GuestError(f"PostgreSQL did not start: {text[:500]}")

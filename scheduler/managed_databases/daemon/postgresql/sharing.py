@@ -132,7 +132,10 @@ _TRIGGER_FUNCTION: Final = f"""
 
 
 def install_trigger(inside: Connection) -> None:
-    """Hand over what is made or altered in this database from now on. A superuser may have dropped PL/pgSQL."""
+    """Install the event trigger that hands each new or altered object of this database over to the database's role.
+
+    Does nothing if a superuser has dropped PL/pgSQL.
+    """
     if not inside.query("SELECT FROM pg_extension WHERE extname = 'plpgsql'"):
         return
     # Neither check the function nor fire the trigger now: compiling it takes most of the time.
@@ -161,14 +164,17 @@ def membership(role: str, user: str) -> str:
 
 
 def share(inside: Connection, until_s: float) -> bool:
-    """Hand over and grant what exists in this database. Tells whether all was done by that monotonic time."""
+    """Grant and hand over this database's objects to its role. Returns whether all was done by the monotonic `until_s`."""
     is_granted = grant_all(inside, until_s)  # first, because a view is free only if the role can read its tables
     handed_over = inside.column(f"SELECT {_HAND_OVER} FROM {OBJECTS} WHERE {_IS_HANDED_OVER}")
     return _run_in_batches(inside, handed_over, until_s) and is_granted
 
 
 def grant_all(inside: Connection, until_s: float) -> bool:
-    """Grant the database's role all privileges on other roles' objects. That waits for no lock on a table."""
+    """Grant the database's role all privileges on other roles' objects. That waits for no lock on a table.
+
+    Returns whether all was done by the monotonic `until_s`.
+    """
     statements = inside.column(
         f"SELECT format('GRANT ALL ON %s %s TO %s', kind, identity, {_ROLE}::regrole) FROM {OBJECTS}"
         f" WHERE owner <> {_ROLE} AND kind IN ('TABLE', 'SCHEMA', 'LARGE OBJECT', 'ROUTINE') AND hold <> 'private'"
@@ -210,6 +216,7 @@ def _run_in_batches(inside: Connection, statements: Sequence[str], until_s: floa
 
 
 def _run_unless_busy(inside: Connection, statements: str) -> bool:
+    """Run statements, and return True. Return False if an object stays locked for a moment, or is gone."""
     try:
         inside.query(f"SET LOCAL lock_timeout = {LOCK_WAIT_MS}; {statements}")
     except SqlError as error:

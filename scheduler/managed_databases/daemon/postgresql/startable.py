@@ -23,8 +23,9 @@ _DEFAULT_COUNTS: Final = {"max_replication_slots": 10, "max_prepared_transaction
 
 
 def startable(wanted: Mapping[str, str], data: Path) -> tuple[dict[str, str], list[str]]:
-    """Returns the settings to start with, and a remark for each one that differs from the wanted."""
-    settings, remarks = dict(wanted), []
+    """Return the settings with which PostgreSQL can start on this data, and a remark for each one that was corrected."""
+    settings = dict(wanted)
+    remarks = []
     slots = _slot_databases(data)
     if any(slots) and settings.get("wal_level", "").lower() != "logical":
         settings["wal_level"] = "logical"
@@ -46,6 +47,7 @@ def startable(wanted: Mapping[str, str], data: Path) -> tuple[dict[str, str], li
 
 
 def _slot_databases(data: Path) -> list[int]:
+    """Return the id of the database of each replication slot in a data directory. A physical slot has 0."""
     found = []
     for state in data.glob("pg_replslot/*/state"):
         with suppress(FileNotFoundError, struct.error):  # it is being made or dropped
@@ -54,6 +56,7 @@ def _slot_databases(data: Path) -> list[int]:
 
 
 def _origin_count(data: Path) -> int:
+    """Return how many replication origins a data directory has. Each subscription has one."""
     try:
         return (data / "pg_logical/replorigin_checkpoint").stat().st_size // _ORIGIN_BYTES
     except FileNotFoundError:

@@ -22,6 +22,8 @@ CANCELLED_COUNT_MAX: Final = 64
 
 
 class Transfers:
+    """Runs the imports and exports of one instance. Only one import runs at a time."""
+
     def __init__(self, repository: Repository, jobs: Jobs, log: Log) -> None:
         self._repository = repository
         self._machine = repository.machine
@@ -33,9 +35,11 @@ class Transfers:
         self._may_have_leftovers = True
 
     def start_import(self, call: StartImport) -> None:
+        """Start the job of an import, unless it is running or done."""
         self._jobs.start(call.id, lambda: self._run(call.id, lambda: self._import(call)))
 
     def start_export(self, call: StartExport) -> None:
+        """Start the job of an export, unless it is running or done. Raises GuestError if its database does not exist."""
         if call.database:
             with connect(self._machine) as connection:
                 names = [each.name for each in contents.databases_of(connection)]
@@ -44,12 +48,13 @@ class Transfers:
         self._jobs.start(call.id, lambda: self._run(call.id, lambda: self._export(call)))
 
     def cancel(self, job_id: str) -> None:
+        """Make an import or export fail at its next step. The running statement of an import is interrupted."""
         self._cancelled = [*self._cancelled[-CANCELLED_COUNT_MAX:], job_id]
         if job_id == self._import_id:
             imports.interrupt(self._machine)
 
     def clean_up_if_due(self) -> None:
-        """Drop what an import has left that a crash has ended, here or in the instance that this was restored from."""
+        """Drop the remains of an import that was interrupted, here or in the instance that this one was restored from."""
         if self._may_have_leftovers and not self._import_id:
             with self._importing:
                 imports.clean_up(self._machine)
@@ -64,6 +69,7 @@ class Transfers:
             dumps.export(self._repository, name)
 
     def _run(self, job_id: str, work: Callable[[], Job]) -> Job:
+        """Do a transfer's work, and return its result. If it fails after it was cancelled, the error says that instead."""
         try:
             return work()
         except GuestError:
@@ -71,10 +77,12 @@ class Transfers:
             raise
 
     def _check_wanted(self, job_id: str) -> None:
+        """Raise GuestError if this transfer was cancelled."""
         if job_id in self._cancelled:
             raise GuestError("it was cancelled")
 
     def _import(self, call: StartImport) -> Job:
+        """Run an import and log its result. After a failure, drop what it has made. Refuses if another one is running."""
         if self._import_id:
             raise GuestError("another import is running in this instance; wait for it")
         self._jobs.show_progress(call.id, "waiting for other work on dumps", lambda: 0)
@@ -95,6 +103,8 @@ class Transfers:
         return Job(call.id, "done", result.text, notes=result.notes[:NOTE_COUNT_MAX])
 
     def _load(self, call: StartImport) -> imports.Result:
+        """Load the pieces of an import as they arrive, and show the job's progress."""
+
         def check_running() -> None:
             self._check_wanted(call.id)
             if self._import_id != call.id:
@@ -108,6 +118,8 @@ class Transfers:
         return imports.import_script(self._machine, script, call, report)
 
     def _export(self, call: StartExport) -> Job:
+        """Dump into the repository while showing progress, and return the finished job with the dump's length."""
+
         def report(done_bytes: int) -> None:
             self._check_wanted(call.id)
             self._jobs.show_progress(call.id, "", lambda: done_bytes)

@@ -50,11 +50,12 @@ class Target(Protocol):
     def plan(self, database: str | None, encoding: str) -> Plan:
         """Get a database ready to be loaded. `database` is None if the dump does not name it."""
 
-    def note_loaded(self, plan: Plan, loaded: Loaded) -> None: ...
+    def note_loaded(self, plan: Plan, loaded: Loaded) -> None:
+        """Take note of a database whose load has ended."""
 
 
 def load_script(machine: Machine, script: Script, target: Target, report: Report) -> None:
-    """Load all of a script. The first error ends it."""
+    """Run all statements of a dump, each in its database, as the target directs. The first error ends the load."""
     with ExitStack() as sessions:
         database: str | None = None
         loader: Loader | None = None
@@ -66,7 +67,9 @@ def load_script(machine: Machine, script: Script, target: Target, report: Report
                     if loader:
                         _finish(loader, target, report)
                     sessions.close()
-                    database, loader, held_back = item.database, None, []
+                    database = item.database
+                    loader = None
+                    held_back = []
             elif _is_global(item):
                 target.run_global(item)
             elif loader:
@@ -83,17 +86,20 @@ def load_script(machine: Machine, script: Script, target: Target, report: Report
 
 
 def _finish(loader: Loader, target: Target, report: Report) -> None:
+    """End the load of one database, and tell the target its counts."""
     loaded = loader.finish(lambda text: report(f"{loader.plan.title}: {text}"))
     target.note_loaded(loader.plan, loaded)
 
 
 def _is_global(statement: Statement) -> bool:
+    """Tell whether a statement is about roles, databases or tablespaces, and so belongs to no one database."""
     if statement.begins("UPDATE") and statement.tokens[1] == "pg_catalog.pg_database":  # by `pg_dumpall --clean`
         return True
     return statement.begins(f"{ABOUT_ROLES}|{ABOUT_DATABASES}|{ABOUT_TABLESPACES}")
 
 
 def _encoding(statements: list[Statement]) -> str:
+    """Return the client encoding that these statements set last, or UTF8."""
     chosen = [each.tokens[-1].strip("'") for each in statements if each.begins("SET CLIENT_ENCODING")]
     return chosen[-1] if chosen else "UTF8"
 
@@ -131,6 +137,7 @@ class _ExactCopy:
         self.row_count = 0
 
     def run_global(self, statement: Statement) -> None:
+        """Run a statement about roles or databases. A database's settings and grants are kept until it is loaded."""
         if statement.begins("CREATE ROLE") and name_of(statement.tokens[2]) == SUPERUSER:
             return
         is_needed_now = statement.begins(r"CREATE DATABASE|ALTER DATABASE \S+ OWNER TO")
@@ -140,21 +147,24 @@ class _ExactCopy:
             _run_global(self._admin, statement)
 
     def is_worth_a_database(self, database: str | None, statement: Statement) -> bool:
+        """Return True: an exact copy loads every database."""
         return True
 
     def plan(self, database: str | None, encoding: str) -> Plan:
+        """Return the plan that loads a database under its own name, with its own owners."""
         superusers = self._admin.column("SELECT rolname FROM pg_authid WHERE rolsuper")
         name = database or "postgres"
         return Plan(name, name, superusers, self._properties[name])
 
     def note_loaded(self, plan: Plan, loaded: Loaded) -> None:
+        """Add a database's tables and rows to the totals."""
         self.table_count += loaded.table_count
         self.row_count += loaded.row_count
 
     def finish(self, report: Report) -> None:
-        for name, owner in self._admin.query(
-            "SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE datallowconn"
-        ):
+        """Complete the copy: install each database's trigger for sharing, analyze it, and apply its settings and grants."""
+        databases = self._admin.query("SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE datallowconn")
+        for name, owner in databases:
             report(f"{name}: gathering statistics")
             with connect(self._machine, name, timeout_s=None) as inside:
                 if DATABASE_ROLE.fullmatch(owner):
@@ -171,7 +181,7 @@ class _ExactCopy:
 
 
 def _run_global(admin: Connection, statement: Statement) -> None:
-    """Run a statement about roles or databases."""
+    """Run a statement about roles or databases. A grant of membership that fails is repeated without its grantor."""
     try:
         try:
             admin.query(statement.text)

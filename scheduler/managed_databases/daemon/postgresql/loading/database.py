@@ -87,7 +87,10 @@ class Plan:
 
 @dataclass(frozen=True)
 class Loaded:
-    """`forced_tables` had row security and were a superuser's. Their policies now bind their new owner too."""
+    """What was loaded into one database.
+
+    `forced_tables` had row security and were a superuser's. Their policies now bind their new owner too.
+    """
 
     table_count: int
     row_count: int
@@ -104,14 +107,15 @@ def is_setting(statement: Statement) -> bool:
 def failure(place: str, statement: Statement, error: GuestError) -> GuestError:
     """Return an error that names the database and the object. It quotes no string of the statement."""
     head = statement.tokens[:6]
-    subject = statement.subject or " ".join(token for token in head if "'" not in token and "$" not in token)
+    without_strings = [token for token in head if "'" not in token and "$" not in token]
+    subject = statement.subject or " ".join(without_strings)
     context = error.context.partition("\n")[0] if isinstance(error, SqlError) else ""
     text = f"{place}: {subject[:100]}: {error}"
     return GuestError(f"{text} ({context[:120]})" if context else text, error.kind)
 
 
 def _called_function(statement: Statement) -> str:
-    """Return the name of the function in a statement such as `SELECT pg_catalog.setval(...)`."""
+    """Return the name of the function in a statement such as `SELECT pg_catalog.setval(...)`. Empty for other statements."""
     is_call = statement.begins(r"SELECT \S+ \(")
     return statement.tokens[1].removeprefix("pg_catalog.") if is_call else ""
 
@@ -122,11 +126,13 @@ def _changed_relation(statement: Statement) -> str:
         return statement.tokens[1]
     if statement.begins(r"ALTER TABLE ONLY \S+"):
         return statement.tokens[3]
-    return statement.tokens[2] if statement.begins(r"(INSERT INTO|ALTER TABLE|ALTER INDEX) \S+") else ""
+    if statement.begins(r"(INSERT INTO|ALTER TABLE|ALTER INDEX) \S+"):
+        return statement.tokens[2]
+    return ""
 
 
 def _needs_superuser(statement: Statement) -> bool:
-    """Tell whether it is a function that only a superuser can have made, or that an event trigger will run."""
+    """Tell whether a statement creates a function that only a superuser can make, or that an event trigger will run."""
     if statement.begins("CREATE AGGREGATE"):
         return any(_token_after(statement, word, "=") in ("internal", '"internal"') for word in ("STYPE", "MSTYPE"))
     if not statement.begins("CREATE (OR REPLACE )?(FUNCTION|PROCEDURE)"):
@@ -135,7 +141,9 @@ def _needs_superuser(statement: Statement) -> bool:
         return name_of(statement.tokens[6]) == "event_trigger"
     if "LANGUAGE" not in statement.words:
         return False
-    at = statement.tokens.index("LANGUAGE") if "LANGUAGE" in statement.tokens else statement.words.index("LANGUAGE")
+    # pg_dump writes the keyword in upper case, and a parameter of that name in lower case.
+    searched = statement.tokens if "LANGUAGE" in statement.tokens else statement.words
+    at = searched.index("LANGUAGE")
     language = name_of(statement.tokens[at + 1].strip("'"))
     return language in ("c", "internal") or "LEAKPROOF" in statement.tokens[at : at + 8]
 
@@ -153,7 +161,8 @@ def _parameters_of(statement: Statement) -> list[str]:
     if not statement.begins("CREATE (OR REPLACE )?(FUNCTION|PROCEDURE)"):
         return []
     words = statement.words
-    return [statement.tokens[at + 1] for at in range(len(words) - 2) if (words[at], words[at + 2]) == ("SET", "TO")]
+    clause_starts = [at for at in range(len(words) - 2) if words[at] == "SET" and words[at + 2] == "TO"]
+    return [statement.tokens[at + 1] for at in clause_starts]
 
 
 def _settings_in(properties: Sequence[Statement]) -> Iterator[Statement]:
@@ -165,6 +174,12 @@ def _settings_in(properties: Sequence[Statement]) -> Iterator[Statement]:
                 yield Statement(statement.text.removeprefix(statement.before(3)))
 
 
+def _missing_role(error: SqlError) -> str | None:
+    """Return the role that an error says does not exist, if it says that. Only PostgreSQL's text names the role."""
+    found = re.fullmatch('role "(.*)" does not exist', str(error))
+    return found[1] if found else None
+
+
 class _Postponed:
     """Statements for later, in a file: a dump can have millions."""
 
@@ -172,6 +187,7 @@ class _Postponed:
         self._file = file
 
     def add(self, statement: Statement) -> None:
+        """Append a statement to the file."""
         pickle.dump((statement.text, statement.subject), self._file)
 
     def __iter__(self) -> Iterator[Statement]:
@@ -183,7 +199,7 @@ class _Postponed:
 
 @contextmanager
 def open_loader(machine: Machine, plan: Plan, script: Script) -> Iterator[Loader]:
-    """Make the loading role and its sessions. `Loader.finish` drops the role."""
+    """Create the loading role, connect as it and as the superuser, and yield a Loader. `Loader.finish` drops the role."""
     with ExitStack() as stack:
         admin = stack.enter_context(connect(machine, plan.name, timeout_s=None))
         admin.query(f"CREATE ROLE {LOADER} LOGIN; GRANT ALL ON DATABASE {identifier(plan.name)} TO {LOADER}")
@@ -197,6 +213,11 @@ def open_loader(machine: Machine, plan: Plan, script: Script) -> Iterator[Loader
 
 
 class Loader:
+    """Runs the statements of one database, each in the superuser's session (`admin`) or the loading role's (`ordinary`).
+
+    `owners` and `rights` keep the changes of owner and the grants for `finish`.
+    """
+
     def __init__(
         self,
         plan: Plan,
@@ -242,11 +263,12 @@ class Loader:
             elif statement.begins(_AFTER_RIGHTS):
                 self._rights.add(statement)
             else:
-                self._has_begun |= not statement.begins("SELECT")
+                if not statement.begins("SELECT"):
+                    self._has_begun = True
                 self._run_now(statement)
 
     def finish(self, report: Callable[[str], None]) -> Loaded:
-        """Compare the rows' counts, then apply owners and grants."""
+        """End the load: compare each table's count of rows with the dump's, apply owners and grants, and drop the role."""
         for table, row_count in self._expected_rows.items():
             report(f"counting the rows of {table}")
             with self._errors_about(Statement("", f"table {table}")):
@@ -270,6 +292,7 @@ class Loader:
 
     @contextmanager
     def _errors_about(self, statement: Statement) -> Iterator[None]:
+        """Make each GuestError in the block name the database and this statement's object."""
         try:
             yield
         except GuestError as error:
@@ -291,6 +314,10 @@ class Loader:
             self._rights.add(statement)
 
     def _postpone_owner(self, statement: Statement) -> None:
+        """Keep an `ALTER ... OWNER TO` for the end, unless the plan drops owners.
+
+        A superuser gets only what a superuser has made, in an exact copy, and at once. Its other tables are only noted.
+        """
         owner = name_of(statement.tokens[-1])
         if not self.plan.keeps_owners:
             return
@@ -304,6 +331,7 @@ class Loader:
             self._superuser_tables.append(self._full_name(statement.tokens[2]))
 
     def _postpone_right(self, statement: Statement) -> None:
+        """Keep a statement about privileges for the end, unless the plan drops owners and grants."""
         if not self.plan.keeps_owners:
             return
         if statement.begins("(SET|RESET) SESSION AUTHORIZATION"):
@@ -311,24 +339,26 @@ class Loader:
         self._rights.add(statement)
 
     def _run_now(self, statement: Statement) -> None:
+        """Run a statement as the loading role, or as the superuser where that is safe or unavoidable."""
         if self._is_authorized_as_other:
             raise GuestError(
                 "the dump was made with --use-set-session-authorization; make it without, or import it with --no-owner",
                 "invalid",
             )
-        is_superusers_own = statement.owner in self.plan.superusers
+        stays_with_superuser = statement.owner in self.plan.superusers and not self.plan.heir
         called = _called_function(statement)
         is_harmless = statement.begins(_WITHOUT_EXPRESSIONS) or called == "setval"
         if statement.begins("CREATE SCHEMA"):
             self._create_schema(statement)
         elif called in ("lo_open", "lowrite", "lo_close"):
             self._write_large_object(statement, called)
-        elif is_harmless or _needs_superuser(statement) or (is_superusers_own and not self.plan.heir):
+        elif is_harmless or _needs_superuser(statement) or stays_with_superuser:
             self._execute(self._admin, statement)
         else:
             self._run_as_loader(statement)
 
     def _create_schema(self, statement: Statement) -> None:
+        """Create a schema as the superuser, and let the loading role use it. `public` may exist already."""
         schema = statement.tokens[5 if statement.begins("CREATE SCHEMA IF NOT EXISTS") else 2]
         if name_of(schema) == "public":
             self._admin.query("CREATE SCHEMA IF NOT EXISTS public")
@@ -339,7 +369,10 @@ class Loader:
         self._admin.query(f"GRANT ALL ON SCHEMA {schema} TO {LOADER}")
 
     def _write_large_object(self, statement: Statement, called: str) -> None:
-        """Write as the superuser, who may write any of them. That runs no code of a user."""
+        """Run one call that opens, writes or closes a large object, in one transaction for each object.
+
+        The superuser does that, because it may write any of them. It runs no code of a user.
+        """
         if called == "lo_open":
             self._admin.query("BEGIN")
         self._admin.query(statement.text)
@@ -347,6 +380,10 @@ class Loader:
             self._admin.query("COMMIT")
 
     def _run_as_loader(self, statement: Statement) -> None:
+        """Run a statement as the loading role. If it misses a name or a right, try again with a wider search path or more rights.
+
+        The superuser fills its own tables.
+        """
         if statement.begins("COPY"):  # its data can't be sent twice, so it gets the wide path at once
             if self._belongs_to_superuser(statement.tokens[1]):
                 self._execute(self._admin, statement)
@@ -366,7 +403,10 @@ class Loader:
                 raise
 
     def _run_denied(self, statement: Statement) -> None:
-        """Run a statement for which the loading role has lacked a right."""
+        """Repeat a statement that was denied to the loading role, after granting that role what it may have lacked.
+
+        If it is denied again, the superuser runs it, but only if it creates an extension or changes a superuser's table.
+        """
         self._grant_loader_access()
         parameters = ", ".join(_parameters_of(statement))
         try:
@@ -374,9 +414,8 @@ class Loader:
                 self._admin.query(f"GRANT SET ON PARAMETER {parameters} TO {LOADER}")
             self._execute(self._ordinary, statement)
         except SqlError as error:
-            is_for_superuser = statement.begins("CREATE EXTENSION") or self._belongs_to_superuser(
-                _changed_relation(statement)
-            )
+            relation = _changed_relation(statement)
+            is_for_superuser = statement.begins("CREATE EXTENSION") or self._belongs_to_superuser(relation)
             if error.code != _DENIED or not is_for_superuser:
                 raise
             self._execute(self._admin, statement)
@@ -389,12 +428,14 @@ class Loader:
             self._admin.query(grant)
 
     def _belongs_to_superuser(self, relation: str) -> bool:
-        return bool(relation) and bool(
-            self._admin.query(
-                "SELECT FROM pg_catalog.pg_class JOIN pg_catalog.pg_authid a ON a.oid = relowner"
-                f" WHERE pg_class.oid = pg_catalog.to_regclass({literal(relation)}) AND rolsuper"
-            )
+        """Tell whether a table or index of this name exists, and a superuser owns it."""
+        if not relation:
+            return False
+        rows = self._admin.query(
+            "SELECT FROM pg_catalog.pg_class JOIN pg_catalog.pg_authid a ON a.oid = relowner"
+            f" WHERE pg_class.oid = pg_catalog.to_regclass({literal(relation)}) AND rolsuper"
         )
+        return bool(rows)
 
     def _execute(self, session: Connection, statement: Statement) -> None:
         """Run a statement, and note the rows that it brings. A role that it names is made if it is missing."""
@@ -409,8 +450,8 @@ class Loader:
                 session.query(self._with_own_role(statement))
                 break
             except SqlError as error:
-                missing = re.fullmatch('role "(.*)" does not exist', str(error))
-                if not (missing and self.plan.add_role(missing[1])):
+                role = _missing_role(error)
+                if role is None or not self.plan.add_role(role):
                     raise
         if statement.begins("INSERT INTO"):
             row_count = session.row_count
@@ -424,12 +465,16 @@ class Loader:
         return self._full_names[relation]
 
     def _with_own_role(self, statement: Statement) -> str:
-        """Return the statement's text. In a dump of another instance, the role of that database stands for this one's."""
+        """Return the statement's text. In an import, this database's role replaces that of the instance that was dumped."""
         if self.plan.heir and statement.begins(f"ALTER|CREATE POLICY|{_RIGHTS}"):
             return DATABASE_ROLE.sub(self.plan.heir, statement.text)
         return statement.text
 
     def _compare(self, table: str, expected_count: int) -> None:
+        """Raise GuestError unless a table has as many rows as the dump gave it.
+
+        A partitioned table and an extension's table may have more.
+        """
         ((kind, is_counted_by_copy, is_of_extension),) = self._admin.query(
             f"SELECT relkind, relforcerowsecurity OR relowner <> '{LOADER}'::regrole, EXISTS ("
             " SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"
@@ -444,16 +489,20 @@ class Loader:
             with _searching_everywhere(self._ordinary):
                 found_count = int(self._ordinary.column(f"SELECT pg_catalog.count(*) FROM ONLY {table}")[0])
         may_have_more = kind == "p" or is_of_extension == "t"
-        if found_count < expected_count or (found_count > expected_count and not may_have_more):
+        has_too_many = found_count > expected_count and not may_have_more
+        if found_count < expected_count or has_too_many:
             raise GuestError(f"the count of rows is {expected_count:,} in the dump, but {found_count:,} here")
 
     def _count_by_copy(self, table: str) -> int:
-        """Count as the superuser. Planning a SELECT could call a user's function."""
+        """Count a table's rows as the superuser, with COPY. Planning a SELECT could call a user's function."""
         self._admin.query(f"COPY {table} TO '/dev/null'")
         return self._admin.row_count
 
     def _force_row_security(self) -> tuple[str, ...]:
-        """Keep policies in force for the users who come to own a superuser's table."""
+        """Force row security on the former superusers' tables that have it, and return their names.
+
+        That keeps their policies in force for the users who come to own them.
+        """
         forced = []
         for table in self._superuser_tables:
             condition = "relrowsecurity AND NOT relforcerowsecurity"
@@ -463,7 +512,10 @@ class Loader:
         return tuple(forced)
 
     def _change_owner(self, statement: Statement) -> None:
-        """Apply an owner. A column's sequence follows its table, and some objects can only be a superuser's."""
+        """Run an `ALTER ... OWNER TO`, and ignore a refusal.
+
+        A column's sequence follows its table, and some objects can only be a superuser's.
+        """
         try:
             self._execute(self._admin, statement)
         except SqlError as error:
@@ -471,11 +523,13 @@ class Loader:
                 raise
 
     def _drop_loader(self) -> None:
+        """Give what the loading role still owns to the plan's heir or the database's owner, and drop the role."""
         admin = self._admin
         heir = self.plan.heir or self._ordinary_owner()
-        if admin.query(
+        owns_many = admin.query(
             f"SELECT FROM pg_shdepend WHERE refobjid = '{LOADER}'::regrole OFFSET {_LOCK_COUNT_MAX} LIMIT 1"
-        ):
+        )
+        if owns_many:
             sharing.hand_over_objects_of(admin, LOADER, heir, math.inf)
         admin.query(f"REASSIGN OWNED BY {LOADER} TO {identifier(heir)}; DROP OWNED BY {LOADER}; DROP ROLE {LOADER}")
 
@@ -496,6 +550,7 @@ class Loader:
         return nobody
 
     def _apply_right(self, statement: Statement) -> None:
+        """Run a postponed grant, event trigger or refresh of a materialized view, as the superuser."""
         if statement.begins("REFRESH"):
             with _searching_everywhere(self._admin):
                 self._execute(self._admin, statement)
@@ -507,7 +562,10 @@ class Loader:
 
 @contextmanager
 def _searching_everywhere(session: Connection) -> Iterator[None]:
-    """Let functions find names without a schema. Dumps are loaded with an empty search path, which many don't expect."""
+    """Put all schemas on the session's search path during the block, so that functions find names without a schema.
+
+    Dumps are loaded with an empty search path, which many functions don't expect.
+    """
     (before,) = session.column("SHOW search_path")
     session.query(_SEARCH_EVERYWHERE)
     yield

@@ -82,7 +82,10 @@ class _Database:
 
 
 def import_script(machine: Machine, script: Script, wanted: StartImport, report: Report) -> Result:
-    """Load a script and commit it. After a failure the caller runs `clean_up`. Only one may run at a time."""
+    """Import a dump into the running instance, and commit it. Returns a summary, and notes for the user.
+
+    After a failure the caller runs `clean_up`. Only one import may run at a time.
+    """
     clean_up(machine)
     with connect(machine, timeout_s=None) as admin:
         admin.query(f"CREATE ROLE {MARK}")
@@ -117,6 +120,7 @@ def interrupt(machine: Machine) -> None:
 
 
 def _is_empty(machine: Machine, database: str) -> bool:
+    """Tell whether a database has nothing but an empty schema `public`."""
     with connect(machine, database) as inside:
         return not inside.query(_HAS_CONTENTS)
 
@@ -132,6 +136,11 @@ def _creation_options(statement: Statement | None) -> dict[str, str]:
     return options
 
 
+def _is_about_locale(error: SqlError) -> bool:
+    """Tell whether CREATE DATABASE has failed for its locale. Only PostgreSQL's text says so."""
+    return "locale" in str(error).lower()
+
+
 class _Import:
     """The `Target` of an import."""
 
@@ -145,6 +154,7 @@ class _Import:
         self._notes: list[str] = []
 
     def run_global(self, statement: Statement) -> None:
+        """Handle a statement about roles or databases. Tablespaces, and the statements of `--clean`, are left out."""
         if statement.begins("DROP|UPDATE"):
             return
         if statement.begins(ABOUT_DATABASES):
@@ -156,12 +166,16 @@ class _Import:
             self._notes.append(f"the tablespace {statement.tokens[2]} is left out; its tables are with the others")
 
     def is_worth_a_database(self, database: str | None, statement: Statement) -> bool:
-        """A system database counts only if it has more than schemas and extensions."""
+        """Tell whether this statement begins the load of its database.
+
+        A system database is imported only if it has more than schemas and extensions.
+        """
         if database not in SYSTEM_DATABASES:
             return True
         return statement.begins("COPY|INSERT|CREATE (?!SCHEMA |EXTENSION )\\S+") or "lo_create" in statement.text[:40]
 
     def plan(self, database: str | None, encoding: str) -> Plan:
+        """Create the hidden database for this one of the dump, unless it exists, and return the plan for loading it."""
         if database not in self._databases:
             waiting = self._about_system_databases[database]
             creation = next((each for each in waiting if each.begins("CREATE")), None)
@@ -175,18 +189,18 @@ class _Import:
                 "invalid",
             )
         made = self._databases[database]
-        roles = self._roles
         return Plan(
-            made.hidden_name,
-            made.name,
-            roles.superusers,
-            made.properties,
-            made.role,
-            self._wanted.keeps_owners,
-            roles.add_missing,
+            name=made.hidden_name,
+            title=made.name,
+            superusers=self._roles.superusers,
+            properties=made.properties,
+            heir=made.role,
+            keeps_owners=self._wanted.keeps_owners,
+            add_role=self._roles.add_missing,
         )
 
     def note_loaded(self, plan: Plan, loaded: Loaded) -> None:
+        """Keep a database's counts for the summary, and note the tables whose row security was forced."""
         (made,) = (each for each in self._databases.values() if each.hidden_name == plan.name)
         made.loaded = loaded
         if loaded.forced_tables:
@@ -196,6 +210,7 @@ class _Import:
             )
 
     def _run_about_database(self, statement: Statement) -> None:
+        """Handle a statement about a database itself: create it, give its owner all rights, or keep a property for later."""
         source = database_named(statement)
         if source in SYSTEM_DATABASES and source not in self._databases:
             self._about_system_databases[source].append(statement)  # it may have nothing to import
@@ -213,13 +228,18 @@ class _Import:
         """Give the database's former owner all rights in it."""
         if not self._wanted.keeps_owners or owner in self._roles.superusers:
             return
-        for user in self._roles.members[owner] if DATABASE_ROLE.fullmatch(owner) else [owner]:
+        users = self._roles.members[owner] if DATABASE_ROLE.fullmatch(owner) else [owner]
+        for user in users:
             self._roles.add_missing(user)
             if not contents.RESERVED_USER.fullmatch(user):
                 self._admin.query(f"GRANT {made.role} TO {identifier(user)}")
                 made.users.append(user)
 
     def _create(self, source: str | None, creation: Statement | None, encoding: str) -> None:
+        """Create the database that the dump calls `source`, under a hidden name and with a role of its own.
+
+        Raises GuestError if a database with its final name exists and is not empty.
+        """
         name = self._name_for(source)
         existing = next((each for each in contents.databases_of(self._admin) if each.name == name), None)
         if existing and not _is_empty(self._machine, name):
@@ -227,12 +247,13 @@ class _Import:
                 f"the database {name} is not empty; delete it first, or choose another name with --database", "exists"
             )
         hidden_name = contents.IMPORT_PREFIX + os.urandom(8).hex()
-        made = _Database(name, hidden_name, self._roles.add_database_role(), list(self._roles.demoted))
+        role = self._roles.add_database_role()
+        made = _Database(name, hidden_name, role, users=list(self._roles.demoted))
         statement = self._create_statement(made, creation, existing or LogicalDatabase(name, encoding))
         try:
             self._admin.query(f"{statement} OWNER {made.role}")
         except SqlError as error:
-            advice = "; choose a locale such as en_US.UTF-8 with --locale" if "locale" in str(error).lower() else ""
+            advice = "; choose a locale such as en_US.UTF-8 with --locale" if _is_about_locale(error) else ""
             raise GuestError(f"the database {name} can't be created: {error}{advice}", error.kind) from None
         self._admin.query(f"REVOKE ALL ON DATABASE {hidden_name} FROM PUBLIC")
         self._databases[source] = made
@@ -240,6 +261,10 @@ class _Import:
             self._add_owner(made, name_of(owner))
 
     def _name_for(self, source: str | None) -> str:
+        """Return the name that a database of the dump gets here. Raises GuestError if there is none, or it can't be used.
+
+        The user's choice comes first. A dump that names no database replaces the instance's only one.
+        """
         if self._wanted.database and self._databases:
             raise GuestError("the dump has several databases, so leave out --database", "invalid")
         name = self._wanted.database or source
@@ -251,9 +276,8 @@ class _Import:
         elif name in SYSTEM_DATABASES:
             self._notes.append(f"the name {name} is reserved, so that database is called {name}_imported")
             name = f"{name}_imported"
-        contents.check_new(
-            "database", [name], contents.RESERVED_DATABASE, [each.name for each in self._databases.values()]
-        )
+        taken = [each.name for each in self._databases.values()]
+        contents.check_new("database", [name], contents.RESERVED_DATABASE, taken)
         return name
 
     def _create_statement(self, made: _Database, creation: Statement | None, fallback: LogicalDatabase) -> str:
@@ -275,6 +299,10 @@ class _Import:
         return f"CREATE DATABASE {made.hidden_name} TEMPLATE template0 ENCODING {literal(encoding)} {chosen}"
 
     def commit(self, *, has_end_mark: bool) -> Result:
+        """Give users their rights, and make all databases and roles visible at once. Returns the summary and notes.
+
+        `has_end_mark` says whether the dump had pg_dump's last line.
+        """
         if not self._databases and not self._roles.defined:
             raise GuestError("the dump has no database and no role", "invalid")
         if not has_end_mark:
@@ -315,7 +343,10 @@ class _Import:
             self._notes.append(f"no user has all rights in {made.name}; `ringstead database user grant` gives them")
 
     def _rename_and_commit(self) -> tuple[list[str], list[str]]:
-        """Commit. Returns the new names of the databases that had to make way, and notes."""
+        """Give the databases their final names and let the new roles log in, in one transaction.
+
+        Returns the new names of the empty databases that were replaced, and notes for the user.
+        """
         admin = self._admin
         existing = {each.name for each in contents.databases_of(admin)}
         replaced: list[str] = []
@@ -325,9 +356,10 @@ class _Import:
             if made.name in existing:
                 if not _is_empty(self._machine, made.name):
                     raise GuestError(f"the database {made.name} was filled during the import", "exists")
-                replaced.append(f"replaced_{os.urandom(4).hex()}")
+                spare_name = f"replaced_{os.urandom(4).hex()}"
+                replaced.append(spare_name)
                 admin.end_sessions(f"datname = {literal(made.name)}")
-                admin.query(f"ALTER DATABASE {identifier(made.name)} RENAME TO {replaced[-1]}")
+                admin.query(f"ALTER DATABASE {identifier(made.name)} RENAME TO {spare_name}")
             admin.query(f"ALTER DATABASE {made.hidden_name} RENAME TO {identifier(made.name)}")
             notes += self._apply_properties(made)
         for statement in self._roles.at_commit:
@@ -357,11 +389,13 @@ class _Import:
                 f"SELECT WHERE has_database_privilege('public', {literal(made.name)}, '{privilege}')"
             )
             if is_public and guests:
-                admin.query(f"GRANT {privilege} ON DATABASE {name} TO {', '.join(map(identifier, sorted(guests)))}")
+                grantees = ", ".join(map(identifier, sorted(guests)))
+                admin.query(f"GRANT {privilege} ON DATABASE {name} TO {grantees}")
         admin.query(f"REVOKE ALL ON DATABASE {name} FROM PUBLIC")
         return notes
 
     def _roles_with_rights(self, made: _Database) -> list[str]:
+        """Return the roles that own something in this database, or are granted something there."""
         return self._admin.column(
             "SELECT DISTINCT pg_get_userbyid(refobjid) FROM pg_shdepend JOIN pg_database d ON d.oid = dbid"
             f" WHERE datname = {literal(made.name)} AND refclassid = 'pg_authid'::regclass"
@@ -369,7 +403,7 @@ class _Import:
         )
 
     def _drop_if_empty(self, name: str) -> list[str]:
-        """Drop a database that has made way, or return a note. The import has committed, so this can't fail it."""
+        """Drop a database that was replaced. If it stays, return a note: the import has committed, so this can't fail it."""
         try:
             if _is_empty(self._machine, name):
                 contents.delete_database(self._admin, name)
@@ -379,6 +413,7 @@ class _Import:
         return [f"a client wrote to the database that was replaced, so it stays as {name}"]
 
     def _summary(self) -> str:
+        """Return one line that says what was imported, with the counts of rows and tables."""
         databases = list(self._databases.values())
         if not databases:
             return f"imported the roles {short_list(self._roles.defined)}"
@@ -386,4 +421,5 @@ class _Import:
         row_count = sum(each.loaded.row_count for each in databases)
         tables = "1 table" if table_count == 1 else f"{table_count:,} tables"
         rows = "1 row" if row_count == 1 else f"{row_count:,} rows"
-        return f"imported {short_list([each.name for each in databases])}: {rows} in {tables}, as many as the dump has"
+        names = short_list([each.name for each in databases])
+        return f"imported {names}: {rows} in {tables}, as many as the dump has"

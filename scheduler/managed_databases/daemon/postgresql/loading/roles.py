@@ -33,7 +33,8 @@ def short_list(names: list[str]) -> str:
 
 
 class Roles:
-    """
+    """Creates the roles of one import, and remembers what the user should know of them.
+
     defined      the roles that the dump defines, whether they are new here or not
     demoted      those that were superusers
     superusers   this instance's
@@ -57,7 +58,7 @@ class Roles:
         self.at_commit: list[str] = []
 
     def run(self, statement: Statement) -> None:
-        """Handle a statement about roles."""
+        """Apply a statement about roles as far as an import may, and note what is left out."""
         try:
             if statement.begins(MEMBERSHIP):
                 self._grant(statement)
@@ -101,14 +102,17 @@ class Roles:
         return [f"{text}: {short_list(names)}" for text, names in groups.items() if names]
 
     def _make(self, name: str) -> None:
+        """Create a role that can't log in, marked as part of this import."""
         self._admin.query(f"CREATE ROLE {identifier(name)}; GRANT {identifier(name)} TO {MARK}")
         self._made[name] = None
 
     def _let_log_in(self, name: str) -> None:
+        """Let a role log in from the import's commit on."""
         self._logins.append(name)
         self.at_commit.append(f"ALTER ROLE {identifier(name)} LOGIN")
 
     def _define(self, statement: Statement) -> None:
+        """Handle CREATE ROLE: create the role, unless it exists or its name is reserved."""
         name = name_of(statement.tokens[2])
         if RESERVED_USER.fullmatch(name) or name in self.superusers:
             return
@@ -119,6 +123,7 @@ class Roles:
             self._alter(Statement(statement.replaced(0, "ALTER")))
 
     def _alter(self, statement: Statement) -> None:
+        """Handle ALTER ROLE or a comment. It changes only a role that this import has made, and notes former superusers."""
         name = name_of(statement.tokens[3 if statement.begins("COMMENT") else 2])
         has_attributes = not statement.begins(r"COMMENT|ALTER ROLE \S+ (SET|RESET)")
         if has_attributes and "SUPERUSER" in statement.words[3:] and name in self.defined:
@@ -134,6 +139,7 @@ class Roles:
             self._left_out.append(" ".join(statement.tokens[:5]))
 
     def _set_attributes(self, name: str, statement: Statement) -> None:
+        """Give a new role the statement's attributes, without those that are too strong. LOGIN waits for the commit."""
         attributes = []
         for word, token in zip(statement.words[3:], statement.tokens[3:], strict=True):
             if word == "LOGIN":
@@ -143,11 +149,16 @@ class Roles:
             elif word != "SUPERUSER":
                 attributes.append(token)
             # An MD5 hash can't be used with SCRAM, which the instance demands.
-            if word == "text" and attributes[-2].upper() == "PASSWORD" and not re.fullmatch(r"'md5\w{32}'", token):
+            is_password = word == "text" and attributes[-2].upper() == "PASSWORD"
+            if is_password and not re.fullmatch(r"'md5\w{32}'", token):
                 self._with_password.add(name)
         self._admin.query(f"ALTER ROLE {identifier(name)} {' '.join(attributes)}")
 
     def _grant(self, statement: Statement) -> None:
+        """Handle a grant of membership. One between roles that were here already waits for the commit.
+
+        A grant of a role that is unknown or as strong as a superuser is left out.
+        """
         role = name_of(statement.tokens[1])
         member = name_of(statement.tokens[3])
         if member in self.superusers or member.startswith(OWNER_PREFIX):

@@ -61,6 +61,7 @@ class Statement:
 
     @cached_property
     def _matches(self) -> list[re.Match[str]]:
+        """Its tokens without comments, as matches. Of an INSERT or SELECT, only the first few."""
         carries_rows = self.text[:6].upper() in ("INSERT", "SELECT")
         found = []
         for match in _TOKEN.finditer(self.text):
@@ -82,6 +83,7 @@ class Statement:
 
     @cached_property
     def _shape(self) -> str:
+        """Its `words`, each followed by a space."""
         return " ".join(self.words) + " "
 
     def begins(self, pattern: str) -> bool:
@@ -106,6 +108,7 @@ class Switch:
 
 
 def _word(match: re.Match[str]) -> str:
+    """Return a token as `Statement.words` has it."""
     if match["text"]:
         return "text"
     if match["name"] and not _BARE_WORD.fullmatch(match[0]):
@@ -146,9 +149,10 @@ def _statement_end(buffer: bytes, at: int) -> int | None:
         elif mark in (b"case", b"end"):
             if body_depth:
                 body_depth += 1 if mark == b"case" else -1
-        elif (closed_at := _closed_at(buffer, at, found[0])) is None:
-            return None
         else:
+            closed_at = _closed_at(buffer, at, found[0])
+            if closed_at is None:
+                return None
             at = closed_at
     return None
 
@@ -192,10 +196,14 @@ class Script:
 
     @property
     def read_bytes(self) -> int:
+        """How many bytes of the script have been consumed."""
         return self._dropped_bytes + self._at
 
     def __iter__(self) -> Iterator[Statement | Switch]:
-        """Raises GuestError if the script is cut off, or has a command of psql that pg_dump does not write."""
+        """Yield each statement, and a Switch wherever the database changes.
+
+        Raises GuestError if the script is cut off, or has a command of psql that pg_dump does not write.
+        """
         while self._skip_space():
             if self._buffer.startswith(b"--", self._at):
                 yield from self._read_comment(self._line())
@@ -224,30 +232,40 @@ class Script:
         self._at = found_at + len(_COPY_END)
 
     def _take_rows(self, end: int) -> bytes:
+        """Consume and return the data of COPY up to this offset in the buffer, and count its rows."""
         rows = self._buffer[self._at : end]
         self._at = end
         self.copied_row_count += rows.count(b"\n")
         return rows
 
     def _read_comment(self, line: str) -> Iterator[Switch]:
+        """Note the object and owner that a comment of pg_dump names. Yield a Switch if the comment ends a dump."""
         if "Name: " in line:
-            self._subject = self._owner = ""
+            self._forget_heading()
         if heading := _HEADING.fullmatch(line):
             name, kind, schema, owner = heading.groups()
             qualified = name if schema == "-" else f"{schema}.{name}"
             self._subject = f"{kind.lower()} {qualified}"
             # A name can imitate the rest of this line.
-            self._owner = owner if line.count("; Owner: ") == 1 and line.count("; Tablespace: ") == 0 else ""
+            is_unambiguous = line.count("; Owner: ") == 1 and "; Tablespace: " not in line
+            self._owner = owner if is_unambiguous else ""
         elif boundary := _BOUNDARY.fullmatch(line):
-            self._subject = self._owner = ""
-            if not boundary[1]:
+            self._forget_heading()
+            is_end = bool(boundary[1])
+            if not is_end:
                 self._open_dump_count += 1
             elif self._open_dump_count:
                 self._open_dump_count -= 1
                 self.dump_count += 1
                 yield Switch(None)
 
+    def _forget_heading(self) -> None:
+        """Let the next statements have no subject and no owner."""
+        self._subject = ""
+        self._owner = ""
+
     def _read_command(self, line: str) -> Iterator[Switch]:
+        r"""Yield a Switch for psql's `\connect`. Other commands are skipped if they are harmless, and refused otherwise."""
         command, _, argument = line.partition(" ")
         if command in ("\\connect", "\\c"):
             yield Switch(_database_of(argument.strip()))
@@ -262,6 +280,7 @@ class Script:
         self._at = end
 
     def _statement(self) -> Statement:
+        """Consume and return the next statement."""
         while (end := _statement_end(self._buffer, self._at)) is None:
             self._extend()
         text = self._buffer[self._at : end]
@@ -271,6 +290,7 @@ class Script:
         return Statement(text.decode(errors="surrogateescape"), self._subject, self._owner)
 
     def _line(self) -> str:
+        """Consume the rest of the line, and return it without its line break."""
         while (end := self._buffer.find(b"\n", self._at)) < 0:
             self._extend()
         line = self._buffer[self._at : end]
@@ -289,11 +309,12 @@ class Script:
                 return self._at < len(self._buffer)
 
     def _fill(self, length: int) -> None:
+        """Read pieces until the buffer has so many unread bytes, or the script ends."""
         while len(self._buffer) - self._at < length and self._read_piece():
             pass
 
     def _extend(self) -> None:
-        """Read another piece, which has to exist."""
+        """Read another piece. Raises GuestError if there is none, or if the unfinished statement is too long."""
         if len(self._buffer) - self._at > STATEMENT_BYTES_MAX:
             raise GuestError(
                 f"a statement has over {STATEMENT_BYTES_MAX >> 20} MiB; make the dump without --inserts", "invalid"
