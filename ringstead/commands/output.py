@@ -128,6 +128,14 @@ def terminal_width() -> int:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
 
 
+def wrapped(text: str) -> str:
+    """Return a line wrapped for the terminal, with its further lines indented. For a pipe it stays as it is."""
+    width = terminal_width()
+    if not width:
+        return text
+    return textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False)
+
+
 def wrap_after_label(text: str, indent: int) -> str:
     """Return text with control characters escaped, wrapped for a terminal on which it starts at column `indent`.
 

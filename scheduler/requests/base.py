@@ -23,12 +23,32 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, is_dataclass
 from functools import cache, partial
 from types import GenericAlias
-from typing import Any, ClassVar, Final, Generic, Protocol, Self, TypeVar, cast, dataclass_transform
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    Protocol,
+    Self,
+    TypedDict,
+    TypeVar,
+    cast,
+    dataclass_transform,
+)
 
 from scheduler.errors import ErrorKind, ServiceError
 
 A = TypeVar("A", covariant=True)
 """What a request is answered with: a frozen value, or a tuple of them."""
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    J = typing_extensions.TypeVar("J", covariant=True, default=Any)
+    """The same answer as the JSON that commands get: a `TypedDict` of `scheduler.answers.as_json`."""
+else:
+    J = TypeVar("J", covariant=True)  # a default needs Python 3.13
 
 T = TypeVar("T")
 
@@ -54,13 +74,22 @@ class Resource:
     project: str = ""
 
 
+class AnswerJson(TypedDict, Generic[T]):
+    """The JSON of an answer that has no released shape of its own. `answer` has the value, field by field."""
+
+    answer: T
+
+
 class _Context(Protocol):
     async def handle(self, request: Request[A]) -> A: ...
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-class Request(Generic[A]):
-    """Anything that the cloud can be asked for. A subclass with the keyword `action` is a frozen dataclass."""
+class Request(Generic[A, J]):
+    """Anything that the cloud can be asked for. A subclass with the keyword `action` is a frozen dataclass.
+
+    `A` is the type of its answer. `J`, the type of that answer's JSON, is given only if a command reads it.
+    """
 
     action: ClassVar[str]
     """What `may` is asked about: the kind of resource, a dot, and a verb."""
@@ -144,7 +173,7 @@ def _import_annotated_types(name: str) -> None:
 
 
 @dataclass(frozen=True)
-class InProject(Request[A]):
+class InProject(Request[A, J]):
     """A request about something in one project, by its name or id there. ServiceError where no project is named."""
 
     name: str

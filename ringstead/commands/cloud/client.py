@@ -32,6 +32,7 @@ from scheduler.requests.tasks import WaitForTask
 __getattr__ = renamed_in(__name__)
 
 A = TypeVar("A")
+J = TypeVar("J")
 
 CONTROLLER: Final = "controller"
 CONNECT_TIMEOUT_S: Final = 30.0
@@ -57,13 +58,16 @@ class Controller:
         self._path: Path | None = None
 
     @overload
-    def send(self, request: Request[Any]) -> dict[str, Any]: ...
+    def send(self, request: Request[Any, J]) -> J: ...
     @overload
     def send(self, request: Request[A], *, typed: Literal[True]) -> A: ...
-    def send(self, request: Request[A], *, typed: bool = False) -> dict[str, Any] | A:
-        """The answer as the JSON that `--json` prints. Raises RingsteadError with what the controller refuses.
+    def send(self, request: Request[Any], *, typed: bool = False) -> object:
+        """Send a request and return its answer. Raises RingsteadError with what the controller refuses.
 
-        With `typed`, it is the answer of `CloudService.ask`. Importing its types takes too long for a list command.
+        The answer is the JSON that `--json` prints, typed by the `TypedDict` that the request's class names.
+
+        With `typed`, it is the value that `CloudService.ask` returns. Importing its classes takes several times as long
+        as a command's start, so that is for commands that are slow anyway or need the value's methods.
         """
         message = encode_request(request) | ({"typed": True} if typed else {})
         try:

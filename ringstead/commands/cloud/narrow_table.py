@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Sequence
 
 from ringstead.commands.output import print_table
 from ringstead.commands.output import terminal_width as terminal_width
-
-
-def wrapped(text: str) -> str:
-    width = terminal_width()
-    return textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False) if width else text
+from ringstead.commands.output import wrapped as wrapped
 
 
 def narrow_table(

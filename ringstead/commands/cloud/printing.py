@@ -17,7 +17,7 @@ Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
 """By heading: the name of a field, or a function of the resource."""
 
 
-def say(answer: dict[str, Any], text: str, *, as_json: bool) -> None:
+def say(answer: object, text: str, *, as_json: bool) -> None:
     """Print an answer: the whole to programs, a line to people."""
     click.echo(json.dumps(answer) if as_json else text)
 

@@ -27,7 +27,7 @@ class Session(Controller):
         super().__init__(data, config)
         self.data, self.config, self.as_json, self.wait = data, config, as_json, wait
 
-    def say(self, answer: dict[str, Any], text: str) -> None:
+    def say(self, answer: object, text: str) -> None:
         """Print `answer` with `--json`, and otherwise `text`."""
         say(answer, text, as_json=self.as_json)
 

@@ -113,7 +113,7 @@ def _causes(error: Exception, path: str) -> Iterator[tuple[str, Exception]]:
 def answer_type(request_class: type[Request[Any]]) -> Any:
     """What a request is answered with: the `A` of its `Request[A]`."""
     request_class.load_types()
-    (answer,) = get_args(request_class.__orig_bases__[0])  # type: ignore[attr-defined]
+    answer = get_args(request_class.__orig_bases__[0])[0]  # type: ignore[attr-defined]
     return _resolved(answer, request_class.__module__)
 
 

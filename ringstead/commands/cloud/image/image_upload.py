@@ -115,7 +115,7 @@ def _store(
     try:
         run_command(save)
         (root, md5), further = stored[0], tuple(disk for disk, _ in stored[1:])
-        return controller.send(
+        registered: dict[str, Any] = controller.send(
             RegisterImage(
                 wanted.name,
                 prepared.format,
@@ -129,6 +129,7 @@ def _store(
                 wanted.min_ram_mib,
             )
         )
+        return registered
     except ClusterDown:
         raise  # the image may be registered
     except (RingsteadError, ImageUnreadable, OSError):
