@@ -34,7 +34,7 @@ _LOCK_STEP_S_MAX: Final = 7 * DAY_S
 
 
 def interval_start_s(schedule: ScheduleRecord, now_s: float) -> float:
-    """When the present interval began. Weeks begin on Sunday."""
+    """Return when the present interval began. Weeks begin on Sunday."""
     return now_s - (now_s - _FIRST_SUNDAY_S - schedule.at_s) % schedule.every_s
 
 
@@ -71,7 +71,7 @@ def to_test(schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: fl
 def expired(
     schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: float, order: Mapping[str, int] | None = None
 ) -> list[BackupRecord]:
-    """Those that no rule keeps. The one that was tested last is kept too: it is known to restore.
+    """Return the backups that no rule keeps. The one that was tested last is kept too: it is known to restore.
 
     `order` numbers the ids of backups as they were made, as far as that is known. It depends on no clock.
     """

@@ -47,7 +47,7 @@ class ReplicaBucket(Protocol):
         ...
 
     def arrivals(self, name: str, bytes_max: int) -> AsyncGenerator[bytes]:
-        """Like `versions`, in the order of their arrival in the bucket, which no sender can choose."""
+        """Yield an object's versions in the order of their arrival in the bucket, which no sender can choose."""
         ...
 
 
@@ -84,7 +84,10 @@ class Replica:
         self._blocks = f"blocks/{source_id}/"
 
     async def manifest(self, backup_id: str) -> Manifest:
-        """Raises Damaged, and SchedulerError for a later format."""
+        """Return a backup's manifest, from the first version to arrive that is sound.
+
+        Raises Damaged, and SchedulerError for a later format.
+        """
         name, check = f"manifests/{self._source_id}/{backup_id}", partial(_checked_manifest, self._source_id, backup_id)
         return await self._first_good(
             self._bucket.arrivals(name, MANIFEST_BYTES_MAX), check, f"the manifest of backup {backup_id}"
@@ -141,7 +144,10 @@ async def survey(bucket: ReplicaBucket, progress: Progress, *, verify: bool = Fa
 
 
 def choose(found: Collection[Found], sources: Collection[str], backups: Collection[str], project: str) -> list[Found]:
-    """Those that match each filter that is not empty. A source is named by its id, or by any name that it has had."""
+    """Return the backups that match each filter that is not empty.
+
+    A source is named by its id, or by any name that it has had.
+    """
     source_ids = {
         each.source_id
         for each in found

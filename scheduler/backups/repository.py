@@ -48,7 +48,10 @@ class BackupStore(Protocol):
         ...
 
     async def get(self, name: str, *, certain: bool = True) -> bytes | None:
-        """None if there is no such object. Unless `certain`, any replica may answer, though the object may be deleted."""
+        """Return an object's content, or None if there is no such object.
+
+        Unless `certain`, any replica may answer, though the object may be deleted.
+        """
         ...
 
     async def lock(self, name: str, until_s: float) -> None:
@@ -72,7 +75,7 @@ class Written:
 
 
 class Repository:
-    """Blocks and manifests of one source."""
+    """Reads and writes the blocks and manifests of one server or volume."""
 
     def __init__(self, store: BackupStore, source_id: str) -> None:
         self._store = store
@@ -183,7 +186,7 @@ class Repository:
         return VhdImage(manifest.record.disks[disk_index].size_bytes, indexes, blocks)
 
     async def write_manifest(self, manifest: Manifest) -> None:
-        """With this the backup exists."""
+        """Store a backup's manifest. From then on the backup exists."""
         await self._store.put(self._manifests + manifest.record.id, await trio.to_thread.run_sync(encode, manifest))
 
     async def has_manifest(self, backup_id: str) -> bool:
@@ -195,7 +198,7 @@ class Repository:
         return {bytes.fromhex(name.removeprefix(self._blocks)) for name in await self._store.names(self._blocks)}
 
     async def read_manifest(self, backup_id: str, *, certain: bool = True) -> Manifest:
-        """Raises Damaged. A restore needs no `certain` answer."""
+        """Fetch and decode a backup's manifest. Raises Damaged. A restore needs no `certain` answer."""
         data = await self._store.get(self._manifests + backup_id, certain=certain)
         if data is None:
             raise Damaged(f"the manifest of backup {backup_id} is missing")
@@ -277,7 +280,7 @@ async def _ordered(digests: Collection[bytes]) -> list[bytes]:
 
 
 def batches(items: Sequence[T]) -> Iterable[Sequence[T]]:
-    """As many at a time as a transfer works on."""
+    """Split the items into batches of the size that a transfer works on at once."""
     return (items[start : start + BLOCKS_AT_ONCE] for start in range(0, len(items), BLOCKS_AT_ONCE))
 
 

@@ -250,7 +250,7 @@ def _host_in(change: Change) -> str | None:
 
 
 def _disks_in(change: Change, disks: Iterable[Disk]) -> tuple[DiskPlacement, ...] | None:
-    """Where these disks are after that change, None if one of them is nowhere."""
+    """Return where these disks are after the change, or None if one of them has no SR."""
     shares = {disk.disk_id: disk for claim in change.claims for disk in claim.disks}
     placed = []
     for disk in disks:

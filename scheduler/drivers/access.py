@@ -62,7 +62,10 @@ class KnownHosts:
         return frozenset(given).difference(self.retired) | {host.fingerprint for host in self.hosts if host.fingerprint}
 
     def updated(self, pool: str, hosts: Iterable[KnownHost], given: Collection[str]) -> KnownHosts:
-        """With the hosts that the pool has now. A host that comes without a fingerprint keeps its last one."""
+        """Return a copy that lists the hosts that the pool has now.
+
+        A host that comes without a fingerprint keeps its last one.
+        """
         last = {host.uuid: host.fingerprint for host in self.hosts}
         now = sorted(replace(host, fingerprint=host.fingerprint or last.get(host.uuid, "")) for host in hosts)
         gone = {*self.retired, *last.values()} - {host.fingerprint for host in now}

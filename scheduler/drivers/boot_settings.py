@@ -49,7 +49,7 @@ def hardware_of(boot: Mapping[str, Any]) -> VirtualHardware:
 
 
 def require_whole(boot: Mapping[str, Any]) -> None:
-    """Before they are saved or copied. Raises Refused."""
+    """Raise Refused if the boot settings are incomplete. Call it before they are saved or copied."""
     if PROBLEM in boot:
         raise Refused(boot[PROBLEM])
 

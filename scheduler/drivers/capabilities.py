@@ -82,7 +82,7 @@ class BackupVerbs(Protocol):
 
 
 class Consistency(Enum):
-    """In what state the file systems in a snapshot are."""
+    """The state of the file systems in a snapshot."""
 
     UNUSED = "unused"
     """No guest was writing to the disks."""
@@ -102,7 +102,10 @@ class InstantVerbs(Protocol):
         ...
 
     async def boot_settings(self, server_id: str, snapshot_id: str = "") -> dict[str, Any]:
-        """As `BackupVerbs.boot_settings`, or as they were at a snapshot of the server. Raises Gone."""
+        """Return the server's boot settings like `BackupVerbs.boot_settings`, or as they were at one of its snapshots.
+
+        Raises Gone.
+        """
         ...
 
 
@@ -149,8 +152,11 @@ class LimitVerbs(Protocol):
     """Limits on a disk's IOPS and bandwidth."""
 
     async def set(self, disk_id: str, limits: DiskLimits) -> None:
-        """They hold at once if a server runs with the disk, and stay with the disk wherever it is attached or migrated.
-        The inventory reports them as `DiskFacts.limits`. Raises Gone."""
+        """Set a disk's I/O limits.
+
+        They hold at once if a server runs with it, and stay with it wherever it is attached or migrated. The inventory
+        reports them as `DiskFacts.limits`. Raises Gone.
+        """
         ...
 
 
@@ -158,7 +164,9 @@ class RevertVerbs(Protocol):
     """A revert with a lease check, so that a stalled controller does not repeat what the task's next holder has done."""
 
     async def revert(self, server_id: str, snapshot_id: str, require_lease: Callable[[], Awaitable[None]]) -> None:
-        """Like `Hypervisor.revert_server`. `require_lease` raises if the caller has lost its task.
+        """Revert the server to a snapshot, like `Hypervisor.revert_server`.
+
+        `require_lease` raises if the caller has lost its task.
 
         Raises TryAgain if another revert of the server began after `require_lease` was called.
         """
@@ -198,7 +206,7 @@ def serial_verbs(hypervisor: Hypervisor) -> SerialVerbs | None:
 
 
 def backup_verbs(hypervisor: Hypervisor) -> BackupVerbs:
-    """Raises Refused."""
+    """Return the driver's verbs for backups. Raises Refused if it has none."""
     return cast("BackupVerbs", _offered(hypervisor, "backups"))
 
 
@@ -208,12 +216,12 @@ def instant_verbs(hypervisor: Hypervisor) -> InstantVerbs | None:
 
 
 def console_verbs(hypervisor: Hypervisor) -> ConsoleVerbs:
-    """Raises Refused."""
+    """Return the driver's verbs for consoles. Raises Refused if it has none."""
     return cast("ConsoleVerbs", _offered(hypervisor, "consoles"))
 
 
 def disown_verbs(hypervisor: Hypervisor) -> DisownVerbs:
-    """Raises Refused."""
+    """Return the driver's verbs for giving VMs back. Raises Refused if it has none."""
     return cast("DisownVerbs", _offered(hypervisor, "disowning"))
 
 

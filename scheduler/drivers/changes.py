@@ -19,7 +19,10 @@ class ChangeVerbs(Protocol):
         ...
 
     async def check_hardware(self, hardware: Hardware, server_id: str = "") -> None:
-        """Raises NextHost if the pool cannot provide it, Refused if that server would not start with it."""
+        """Check the hardware.
+
+        Raises NextHost if the pool cannot provide it, Refused if that server would not start with it.
+        """
         ...
 
     async def set_hardware(self, server_id: str, hardware: Hardware) -> None: ...
@@ -55,7 +58,7 @@ def can_change(hypervisor: Hypervisor) -> bool:
 
 
 def change_verbs(hypervisor: Hypervisor) -> ChangeVerbs:
-    """Raises Refused for a driver without them."""
+    """Return the driver's verbs for changing servers. Raises Refused if it has none."""
     verbs = getattr(hypervisor, "changes", None)
     if verbs is None:
         raise Refused(f"pool {hypervisor.name}: its driver cannot change servers")

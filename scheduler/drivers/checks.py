@@ -85,7 +85,7 @@ class CheckVerbs(Protocol):
 
 
 def check_verbs(hypervisor: Hypervisor) -> CheckVerbs:
-    """Raises Refused for a driver without them."""
+    """Return the driver's verbs for `pool check`. Raises Refused if it has none."""
     verbs = getattr(hypervisor, "checks", None)
     if verbs is None:
         raise Refused(f"pool {hypervisor.name}: its driver does not support checks")

@@ -116,7 +116,10 @@ class Fabric(Protocol):
         ...
 
     async def largest_mtus(self, device: str = "") -> Mapping[str, int]:
-        """By host uuid: the MTU that an overlay can have there, or a network on that device. Unknown hosts are left out."""
+        """Return, by host uuid, the largest MTU that an overlay can have there, or a network on `device`.
+
+        Unknown hosts are left out.
+        """
         ...
 
     async def cannot_carry(self, *, mtu: int, device: str = "", vlan: bool = False) -> Mapping[str, str]:

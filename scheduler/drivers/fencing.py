@@ -42,7 +42,7 @@ class FencingVerbs(Protocol):
 
 
 def fencing_verbs(hypervisor: Hypervisor) -> FencingVerbs | None:
-    """None for a driver whose pool guards its disks itself."""
+    """Return the driver's verbs for fencing, or None if its pool guards its disks itself."""
     return cast("FencingVerbs | None", getattr(hypervisor, "fencing", None))
 
 

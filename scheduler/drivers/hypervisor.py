@@ -61,11 +61,11 @@ class TryAgain(HypervisorError):
 
 
 class NextHost(HypervisorError):
-    """This host cannot (memory, disabled, not live, incompatible); another one may."""
+    """The chosen host cannot do it (too little memory, disabled, not live, incompatible); another one may."""
 
 
 class NextSr(HypervisorError):
-    """This SR cannot (full, unplugged, lacks the feature); another one may."""
+    """The chosen SR cannot do it (full, unplugged, lacks the feature); another one may."""
 
 
 class WrongState(HypervisorError):
@@ -364,7 +364,8 @@ class DiskSpec:
 
 @dataclass(frozen=True, slots=True)
 class Hardware:
-    """Where a VM differs from its template or from a plain guest: firmware, keys of `platform`, and its UEFI variables."""
+    """What sets a VM apart from its template or from a plain guest: firmware, keys of `platform`, and its UEFI variables.
+    """
 
     firmware: Firmware = Firmware.DEFAULT
     platform: Mapping[str, str] = field(default_factory=dict, hash=False)
@@ -528,13 +529,15 @@ class Hypervisor(Protocol):
         ...
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
-        """From now on this VM is the server's, with these disks. Content when it is already. Raises Gone, TryAgain while
-        something is going on with it, Refused where it, or one of its disks, belongs to something else, or the server has
-        another VM here."""
+        """Make an existing VM and its disks the server's. It succeeds if they already are.
+
+        Raises Gone; TryAgain while something is going on with the VM; Refused if it or one of its disks belongs to
+        something else, or the server has another VM here.
+        """
         ...
 
     async def adopt_disk(self, uuid: str, disk_id: str) -> None:
-        """From now on this disk is the one of that id. Raises as `adopt_server`."""
+        """Make an existing disk the one with `disk_id`. Raises as `adopt_server`."""
         ...
 
     async def set_name(self, server_id: str, name: str) -> None:
@@ -542,7 +545,7 @@ class Hypervisor(Protocol):
         ...
 
     async def console_url(self, server_id: str) -> str:
-        """Where its console can be reached; holds no secret. Raises WrongState when it does not run."""
+        """Return the URL of the server's console, which holds no secret. Raises WrongState when it does not run."""
         ...
 
     async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None: ...
@@ -570,7 +573,10 @@ class Hypervisor(Protocol):
         ...
 
     async def delete_disk(self, disk_id: str) -> None:
-        """Raises WrongState while a VM uses it or would at its next start, TryAgain while the pool reads or writes it."""
+        """Delete the disk.
+
+        Raises WrongState while a VM uses it or would at its next start, TryAgain while the pool reads or writes it.
+        """
         ...
 
     async def attach_disk(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
@@ -583,8 +589,11 @@ class Hypervisor(Protocol):
         ...
 
     def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Its bytes as a file of that format, in pieces of at most a few MiB. Raises Gone, and WrongState while a running
-        server writes to it (take a snapshot first). See `scheduler.backups.vhd` for a disk too large for a VHD."""
+        """Stream the disk as a file of that format, in pieces of at most a few MiB.
+
+        Raises Gone, and WrongState while a running server writes to it (take a snapshot first). See
+        `scheduler.backups.vhd` for a disk too large for a VHD.
+        """
         ...
 
     async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:

@@ -101,7 +101,7 @@ class NbdClient:
         return bytes(whole)
 
     async def write(self, offset: int, data: bytes) -> None:
-        """At most 32 MiB. Raises NextSr if the storage is full."""
+        """Write at most 32 MiB at the offset. Raises NextSr if the storage is full."""
         await self._ask(_WRITE, offset, len(data), data)
 
     async def zero(self, offset: int, length: int) -> None:

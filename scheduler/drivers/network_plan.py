@@ -71,7 +71,7 @@ def check_cidrs(*texts: str) -> None:
 
 
 def check_range(noun: str, first: int, last: int, *numbers: int) -> None:
-    """Raises ValueError."""
+    """Raise ValueError unless each number is between `first` and `last`, inclusive."""
     for number in numbers:
         if not first <= number <= last:
             raise ValueError(f"{noun} {number} is outside {first}..{last}")
@@ -142,7 +142,10 @@ class PortRange:
 
 @dataclass(frozen=True, slots=True)
 class NodeFilter:
-    """On these networks, routers and load balancers reach the nodes' addresses only by ping and at `open_ports`."""
+    """Shields the nodes from routers and load balancers.
+
+    On these networks, routers and load balancers reach the nodes' addresses only by ping and at `open_ports`.
+    """
 
     network_ids: tuple[str, ...]
     addresses: tuple[str, ...]
@@ -376,7 +379,7 @@ class Translation:
 
 @dataclass(frozen=True, slots=True)
 class Router:
-    """It runs on the one host that holds its lease. `routes` include the default routes."""
+    """A virtual router, which runs on the one host that holds its lease. `routes` include the default routes."""
 
     id: str
     outside: Interface | None = None
@@ -499,7 +502,10 @@ class Listener:
 
 @dataclass(frozen=True, slots=True)
 class Balancer:
-    """It runs on the one host that holds its lease. It listens at its interface's address, and reaches members from it."""
+    """A load balancer, which runs on the one host that holds its lease.
+
+    It listens at its interface's address, and reaches members from it.
+    """
 
     id: str
     interface: Interface
@@ -528,7 +534,7 @@ class Metadata:
 
 @dataclass(frozen=True)
 class NetworkPlan:
-    """Its parts are keyed by their ids. Nobody modifies them."""
+    """The networking that the hosts should have. Its parts are keyed by their ids. Nobody modifies them."""
 
     cluster: Cluster = Cluster()
     networks: Mapping[str, Network] = field(default_factory=dict)
@@ -548,7 +554,7 @@ KINDS: Final = tuple(each.name for each in fields(NetworkPlan) if each.name != "
 
 @dataclass(frozen=True)
 class Change:
-    """From one plan to another: the new and changed parts, and the kinds and ids of those that are gone."""
+    """The difference between two plans: the new and changed parts, and the kinds and ids of those that are gone."""
 
     changed: NetworkPlan
     removed: tuple[tuple[str, str], ...] = ()
@@ -583,7 +589,10 @@ def difference(old: NetworkPlan, new: NetworkPlan) -> Change:
 
 
 def group_members(networks: Iterable[Network]) -> dict[str, list[tuple[str, str]]]:
-    """By group id: the network id and the address or CIDR of each member, with its allowed address pairs."""
+    """Return each security group's members by its id, as pairs of a network id and an address or CIDR.
+
+    Allowed address pairs count as members.
+    """
     found: dict[str, list[tuple[str, str]]] = {}
     for network in networks:
         for port in network.ports:

@@ -62,7 +62,7 @@ class StorageSpec:
     secret: str = field(default="", repr=False)
 
     def check(self) -> None:
-        """Raises RequestError, which never quotes the secret."""
+        """Raise RequestError if a field is malformed or does not suit the kind of storage. It never quotes the secret."""
         for each in fields(self):
             if getattr(self, each.name) and each.name not in _COMMON | _FIELDS[self.kind]:
                 raise RequestError(f"storage of the kind {self.kind.value} has no {each.name.replace('_', ' ')}")
@@ -117,7 +117,7 @@ def split_address(address: str) -> tuple[str, int | None]:
 
 @dataclass(frozen=True)
 class StorageChange:
-    """None leaves a setting as it is."""
+    """New settings for existing storage. None leaves a setting as it is."""
 
     tags: tuple[str, ...] | None = None
     addresses: tuple[str, ...] | None = None
@@ -173,7 +173,10 @@ class DriveProgress:
 
 
 class StorageVerbs(Protocol):
-    """None of them deletes data. Each raises HypervisorError or RequestError."""
+    """The verbs that add, change and remove a pool's storage.
+
+    None of them deletes data. Each raises HypervisorError or RequestError.
+    """
 
     async def add(self, spec: StorageSpec) -> StorageOutcome:
         """Refused unless all its hosts that answer reach the same storage. Storage added again keeps its disks."""
@@ -184,7 +187,7 @@ class StorageVerbs(Protocol):
         ...
 
     async def remove(self, sr: str) -> StorageOutcome:
-        """Raises WrongState while it has disks of this cluster."""
+        """Remove the storage from the pool. Raises WrongState while it has disks of this cluster."""
         ...
 
     async def replace_drive(self, sr: str, change: DriveChange) -> bool:

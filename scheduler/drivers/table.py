@@ -54,7 +54,7 @@ DRIVERS: Final = (XENAPI, LIBVIRT)
 
 
 def driver_of(url: str) -> Driver | None:
-    """None for a scheme that no driver has. A bare host means https."""
+    """Return the driver for a pool's URL, or None if no driver has its scheme. A bare host means https."""
     scheme, separator, _ = url.strip().partition("://")
     return next((driver for driver in DRIVERS if (scheme.lower() if separator else "https") in driver.schemes), None)
 

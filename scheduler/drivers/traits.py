@@ -40,7 +40,7 @@ class Traits:
 
     @property
     def disk_bus(self) -> str:
-        """As OpenStack names it."""
+        """Return OpenStack's name for the bus of the pool's disks, or "" if it is unknown."""
         return _BUSES.get(self.disk_prefix, "")
 
     @property

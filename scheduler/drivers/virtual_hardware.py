@@ -29,7 +29,7 @@ class HardwareVerbs(Protocol):
         ...
 
     async def check_drive(self, server_id: str, *, drivers: bool) -> None:
-        """Raises WrongState if the server runs without that CD drive."""
+        """Raise WrongState if the server runs without that CD drive."""
         ...
 
     async def insert_cd(self, server_id: str, disk_id: str, *, drivers: bool) -> None:
@@ -38,7 +38,7 @@ class HardwareVerbs(Protocol):
 
 
 def hardware_verbs(hypervisor: Hypervisor) -> HardwareVerbs:
-    """Raises Refused for a driver without them."""
+    """Return the driver's verbs for virtual hardware. Raises Refused if it has none."""
     if (verbs := getattr(hypervisor, "virtual_hardware", None)) is None:
         raise Refused(f"pool {hypervisor.name} cannot change virtual hardware, CDs or UEFI keys; only QEMU hosts can")
     return cast("HardwareVerbs", verbs)

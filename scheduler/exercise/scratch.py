@@ -55,7 +55,7 @@ class Problem(Exception):
 
 
 def expect(holds: object, otherwise: str) -> None:
-    """Raises Mismatch."""
+    """Raise Mismatch with the message `otherwise`, unless `holds` is true."""
     if not holds:
         raise Mismatch(otherwise)
 
@@ -142,7 +142,7 @@ class Scratch:
 
     @property
     def networking(self) -> Networking:
-        """Raises Skip."""
+        """Return the driver's networking verbs. Raises Skip if it has none."""
         found = networking_of(self.pool)
         if found is None:
             raise Skip("the driver has no networking")
@@ -157,7 +157,7 @@ class Scratch:
         return DiskSpec(self.id(what), self.id(what), size_bytes, self.place.sr.uuid, image)
 
     async def vm(self, what: str = "server") -> VmFacts:
-        """Raises Mismatch if it is gone."""
+        """Return the facts of a scratch server's VM. Raises Mismatch if it is gone."""
         found = await self.pool.find_server(self.id(what))
         if found is None:
             raise Mismatch("the pool does not have the scratch server any more")

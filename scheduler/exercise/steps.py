@@ -136,7 +136,7 @@ async def _run(step: Step, scratch: Scratch) -> tuple[Finding, Exception | None]
 
 
 async def _answers(scratch: Scratch) -> bool:
-    """Without this look, each remaining step would wait for its own time-out."""
+    """Return whether the pool still answers. Without this look, each remaining step would wait for its own time-out."""
     try:
         await scratch.pool.inventory(fresh=True)
     except HypervisorError:

@@ -21,7 +21,7 @@ OPENSTACK_VERSIONS: Final = ("2018-08-27", "latest")
 
 
 def nocloud_files(guest: Guest) -> dict[str, bytes]:
-    """By path, for a file system labelled `cidata`."""
+    """Return the files of a NoCloud seed by path, for a file system labelled `cidata`."""
     meta = {
         "instance-id": guest.instance_id,
         "local-hostname": guest.hostname,
@@ -41,7 +41,7 @@ def nocloud_files(guest: Guest) -> dict[str, bytes]:
 
 
 def openstack_files(guest: Guest) -> dict[str, bytes]:
-    """By path, for a file system labelled `config-2`."""
+    """Return the files of an OpenStack config drive by path, for a file system labelled `config-2`."""
     meta = {
         "uuid": guest.instance_id,
         "name": guest.name or guest.hostname,
@@ -90,7 +90,10 @@ def _vendor_config(password: str, device_aliases: dict[str, str]) -> str:
 
 
 def _distinct_routes(cards: Sequence[GuestInterface]) -> list[GuestInterface]:
-    """Only the first route to a destination is kept, default routes too: a second one keeps its card from coming up."""
+    """Return the cards with only the first route to each destination, default routes too.
+
+    A second route would keep its card from coming up.
+    """
     seen: set[object] = set()
 
     def distinct(given: GuestAddress) -> GuestAddress:

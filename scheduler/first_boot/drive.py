@@ -44,11 +44,11 @@ class ConfigDrive:
 
     @property
     def size_bytes(self) -> int:
-        """Of the disk."""
+        """The size of the disk."""
         return len(self.content)
 
     def open(self) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """In one piece."""
+        """Stream the disk's content, in one piece."""
         return DrivePieces((self.content,)).open()
 
 
@@ -61,7 +61,7 @@ class DrivePieces:
 
     @property
     def size_bytes(self) -> int:
-        """Of the disk."""
+        """The size of the disk."""
         return sum(map(len, self.pieces))
 
     def open(self) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:

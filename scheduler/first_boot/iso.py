@@ -24,7 +24,7 @@ BLOCK_BYTES: Final = 2048
 
 @dataclass(frozen=True, slots=True)
 class _Offsets:
-    """Where an image has a file's content, and its length in each directory tree."""
+    """The offsets in an image of a file's content, and of its length in each directory tree."""
 
     content: int
     lengths: tuple[int, ...]

@@ -60,7 +60,7 @@ def public_keys(text: str) -> tuple[PublicKey, ...]:
 
 
 def keys_of_new_pair(text: str) -> tuple[PublicKey, ...]:
-    """As `public_keys`, for a text that may be stored as it is. RequestError."""
+    """Parse the keys like `public_keys`, and check that the text may be stored as it is. Raises RequestError."""
     found = public_keys(text)
     if not "".join(text.removeprefix("\ufeff").split()).isprintable():
         raise RequestError("a comment among the SSH keys has control characters")
@@ -103,7 +103,7 @@ def _from_line(line: str, where: str) -> PublicKey:
 
 
 def _from_rfc4716(text: str) -> str:
-    """Its OpenSSH line, and blank ones so that later lines keep their numbers.
+    """Convert an RFC 4716 key to its OpenSSH line, followed by blank lines so that later lines keep their numbers.
 
     Headers have a colon and are continued by a backslash. The key's type is the first string of its body.
     """

@@ -32,7 +32,7 @@ class Instance:
 
 
 def metadata_documents(guest: Guest, instance: Instance) -> dict[str, bytes]:
-    """By path."""
+    """Return all that the metadata service serves to one server, by path."""
     guest = replace(guest, name=instance.name, project=instance.project, zone=zone_label(instance.zone))
     documents = {path: data for path, data in openstack_files(guest).items() if path.startswith(_OPENSTACK)}
     documents[f"{_OPENSTACK}vendor_data.json"] = documents[f"{_OPENSTACK}vendor_data2.json"] = b"{}"
@@ -41,7 +41,7 @@ def metadata_documents(guest: Guest, instance: Instance) -> dict[str, bytes]:
 
 
 def _ec2_texts(guest: Guest, instance: Instance) -> dict[str, str]:
-    """Without EC2's `network` folder, cloud-init uses DHCP on the first card."""
+    """Return the EC2 metadata by path. Without EC2's `network` folder, cloud-init uses DHCP on the first card."""
     addresses = [each.address for card in guest.interfaces for each in card.addresses]
     ipv4, ipv6 = (next((str(each.ip) for each in addresses if each.version == version), "") for version in (4, 6))
     fields = {

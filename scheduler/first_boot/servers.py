@@ -107,13 +107,13 @@ def _distinct_keys(texts: Sequence[str]) -> tuple[str, ...]:
 
 
 def put_first_boot(connection: Connection, record: FirstBootRecord) -> None:
-    """In place of what the server has."""
+    """Store a server's first-boot record, in place of the one that it has."""
     store.remove(connection, FirstBootRecord, record.id)
     store.add(connection, record)
 
 
 def forget_first_boot(connection: Connection, server_id: str) -> None:
-    """With the server's record."""
+    """Remove a server's first-boot record and the pending one. Call it when the server's record is removed."""
     store.remove(connection, FirstBootRecord, server_id)
     forget_pending(connection, server_id)
 
@@ -136,7 +136,7 @@ def forget_pending(connection: Connection, server_id: str) -> None:
 
 
 def forget_password(connection: Connection, server_id: str) -> None:
-    """Also that of its rescue system."""
+    """Erase the server's sealed password, and that of its rescue system."""
     for key in (server_id, _pending_id(server_id)):
         store.change(connection, FirstBootRecord, key, sealed_password="")
 
@@ -146,7 +146,7 @@ def _pending_id(server_id: str) -> str:
 
 
 def newest_first_boot(connection: Connection, server: ServerRecord) -> FirstBootRecord:
-    """As `first_boot_of`, but during a rebuild what the new system is told."""
+    """Return the first-boot record like `first_boot_of`, but during a rebuild the one for the new system."""
     pending = None if server.rescue_image else store.find(connection, FirstBootRecord, _pending_id(server.id))
     return pending or first_boot_of(connection, server)
 
@@ -188,7 +188,7 @@ def guest_of(
 
 
 def _zone_of(connection: Connection, server: ServerRecord) -> str:
-    """Of its host, or else of its pool."""
+    """Return the zone of the server's host, or else of its pool, or else the one in its record."""
     if reported := store.find(connection, ReportedZonesRecord, server.host_id):
         return reported.zones
     pool = store.find(connection, PoolRecord, server.pool_id)

@@ -146,7 +146,9 @@ def _refuse_no_break_space(text: bytes) -> None:
 
 
 class _LimitedLoader(yaml.SafeLoader):
-    """Raises RequestError as soon as a document passes a limit, or has a value that cloud-init can't load."""
+    """A YAML loader that raises RequestError as soon as a document passes a limit, or has a value that cloud-init can't
+    load.
+    """
 
     def __init__(self, text: str) -> None:
         super().__init__(text)

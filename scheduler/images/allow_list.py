@@ -38,7 +38,7 @@ class _Place:
 
     @classmethod
     def parse(cls, url: str) -> _Place:
-        """Raises ValueError."""
+        """Split a URL into scheme, host, port and folders. Raises ValueError if it is malformed or unsafe."""
         parts = urlsplit(url)
         if len(url) > URL_CHARACTERS_MAX or not (url.isascii() and url.isprintable()) or url != url.strip():
             raise ValueError("it is too long, or has characters that must be percent-encoded")
@@ -57,7 +57,7 @@ class _Place:
 
 @dataclass(frozen=True, slots=True)
 class AllowList:
-    """False if it admits no URL."""
+    """The URL prefixes and networks from which images may be downloaded. It is false if it admits no URL."""
 
     prefixes: tuple[_Place, ...] = ()
     networks: tuple[IPv4Network | IPv6Network, ...] = ()
@@ -67,7 +67,7 @@ class AllowList:
 
     @classmethod
     def parse(cls, entries: Iterable[str]) -> AllowList:
-        """From entries such as `https://*.example.org/images/` and `10.1.0.0/16`. Raises ValueError."""
+        """Build the list from entries such as `https://*.example.org/images/` and `10.1.0.0/16`. Raises ValueError."""
         prefixes, networks = [], []
         for entry in entries:
             try:

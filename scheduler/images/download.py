@@ -47,7 +47,7 @@ class Checksum:
 
     @classmethod
     def parse(cls, text: str) -> Checksum:
-        """From `sha256:HEX`, bare hex, or a line of `sha256sum`. RequestError."""
+        """Parse `sha256:HEX`, bare hex, or a line of `sha256sum`. Raises RequestError."""
         found = re.fullmatch(r"(?:([a-z0-9-]+)[:=]\s*)?([0-9a-f]+)(?:\s.*)?", text.strip().lower())
         algorithm = _BY_LENGTH.get(len(found[2])) if found else None
         if found is None or algorithm is None or (found[1] or algorithm).replace("-", "") != algorithm:

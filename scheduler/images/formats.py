@@ -151,7 +151,7 @@ def _is_text(head: bytes) -> bool:
 
 
 def _declared_bytes(head: bytes) -> int:
-    """Where a GPT, an MBR's last partition or an ext file system ends; 0 without them."""
+    """Return the offset at which a GPT, an MBR's last partition or an ext file system ends; 0 without them."""
     if head.startswith(b"EFI PART", SECTOR_BYTES):
         return (int(struct.unpack_from("<Q", head, SECTOR_BYTES + 32)[0]) + 1) * SECTOR_BYTES
     entries = list(struct.iter_unpack("<B3xB3xII", head[446:510]))

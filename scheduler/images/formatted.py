@@ -91,7 +91,7 @@ def _superblock(groups: int, free_blocks: int, label: str, uuid: UUID) -> bytes:
 
 
 def _inode(mode: int, links: int, first_block: int, block_count: int) -> bytes:
-    """With one extent."""
+    """Pack an ext4 inode whose data is one extent."""
     size_bytes = block_count * _BLOCK
     extents = struct.pack("<4H4xIH2xI", 0xF30A, 1, 4, 0, 0, block_count, first_block)
     return struct.pack("<H2xI18xHII4x88sH", mode, size_bytes, links, size_bytes // 512, 0x80000, extents, 32)

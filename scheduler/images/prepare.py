@@ -145,7 +145,7 @@ def _template(path: Path, folder: Path, progress: Progress) -> Prepared:
 
 
 def _decompress(path: Path, compression: str, target: Path, progress: Callable[[float], None]) -> int:
-    """Into a sparse file. Returns the size of the trailer."""
+    """Decompress `path` into the sparse file `target`. Return how many bytes follow the compressed data."""
     size_bytes = path.stat().st_size
     with path.open("rb") as file, target.open("wb") as plain:
         source = reader.Reader(iter(partial(file.read, reader.CHUNK_BYTES // 4), b""), "it")

@@ -145,7 +145,7 @@ CATALOGUE: Final[Mapping[str, CloudImage]] = {
 
 
 def cloud_image(name: str) -> CloudImage:
-    """Raises RequestError."""
+    """Return the catalogue's image of that name. Raises RequestError."""
     if name not in CATALOGUE:
         raise RequestError(f"the catalogue has no image {short(name)!r}; choose one of {', '.join(CATALOGUE)}")
     return CATALOGUE[name]

@@ -89,7 +89,7 @@ def _check_tables(path: Path, source: str, *, is_dirty: bool) -> None:
 
 
 def _qcow2_features(head: bytes) -> int:
-    """Those that a reader must know."""
+    """Return the qcow2 header's incompatible features: those that a reader must know."""
     version, features = struct.unpack_from(">4xI64xQ", head)
     return int(features) if version >= 3 else 0
 
@@ -116,7 +116,10 @@ def _check_vmdk(head: bytes) -> None:
 
 
 def _source(path: Path, **options: object) -> str:
-    """As JSON, so that no file name is taken for an option or a protocol."""
+    """Name a file for qemu-img in JSON, so that no file name is taken for an option or a protocol.
+
+    Raises BadImage if qemu-img is not installed.
+    """
     if not is_installed():
         raise BadImage("converting it needs qemu-img; install the package qemu-utils or qemu-img")
     return "json:" + json.dumps({**options, "file": {"driver": "file", "filename": str(path.absolute())}})

@@ -73,7 +73,7 @@ class Reader:
         return self.read(size_bytes) if len(self._held) >= size_bytes else b"".join(self.pieces(size_bytes))
 
     def skip_to(self, position: int) -> None:
-        """Raises BadFile if that lies behind."""
+        """Read and drop all bytes before `position`. Raises BadFile if the reader is already past it."""
         if position < self.position:
             raise damaged(f"parts of {self.name} overlap")
         for _ in self.pieces(position - self.position):

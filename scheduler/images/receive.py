@@ -82,7 +82,8 @@ async def receive(
 
 
 class _Connections:
-    """Those of a download. Closing wakes its thread, which a server that sends endless headers would otherwise keep."""
+    """The sockets of a download. Closing wakes its thread, which a server that sends endless headers would otherwise keep.
+    """
 
     def __init__(self) -> None:
         self._lock, self._is_closed = threading.Lock(), False
@@ -112,7 +113,7 @@ def algorithm_of(checksum: str) -> str:
 async def receive_url(
     library: ImageLibrary, name: str, url: str, allowed: AllowList, declared: str, bytes_max: int, checksum: str = ""
 ) -> Received:
-    """As `receive`, for the file that a URL serves. It must have the `checksum`, if one is given."""
+    """Download a URL, and store the file as `receive` does. It must have the `checksum`, if one is given."""
 
     def fetch(path: Path, connected: Connected) -> str:
         def watch(done: float) -> None:

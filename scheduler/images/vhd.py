@@ -123,7 +123,7 @@ def _bitmap_bytes(block_bytes: int) -> int:
 
 
 def read_vhd(path: Path) -> Vhd:
-    """Raises BadImage, OSError."""
+    """Check a VHD file's structure, and describe it. Raises BadImage, OSError."""
     size_bytes = path.stat().st_size
     with path.open("rb") as file:
         footer = _at(file, max(0, size_bytes - SECTOR_BYTES), SECTOR_BYTES)
@@ -166,7 +166,7 @@ def _metadata(file: BinaryIO) -> bytes:
 
 
 def _first_block(file: BinaryIO, header_at: int, size_bytes: int) -> bytes:
-    """Its beginning, after checking that every block begins inside the file."""
+    """Return the beginning of a dynamic VHD's first block, after checking that every block begins inside the file."""
     header = _at(file, min(header_at, size_bytes), 36).ljust(36, b"\0")
     cookie, table_at, count, block_bytes = struct.unpack(">8s8xQ4xII", header)
     if cookie != b"cxsparse" or not 0 < count <= _BLOCKS_MAX or table_at + 4 * count > size_bytes:

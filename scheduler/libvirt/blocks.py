@@ -31,7 +31,10 @@ async def allocated_blocks(client: NbdClient) -> list[int]:
 
 
 async def data_blocks(client: NbdClient) -> list[int]:
-    """Like `allocated_blocks`, but a disk without holes is read to find its zeros: some storage cannot tell them."""
+    """Return the indexes of the blocks with data, like `allocated_blocks`.
+
+    A disk without holes is read to find its zeros: some storage cannot tell them.
+    """
     indexes = await allocated_blocks(client)
     if len(indexes) * BLOCK_BYTES < client.size_bytes:
         return indexes
@@ -44,6 +47,6 @@ async def read_block(client: NbdClient, index: int) -> bytes:
 
 
 async def read_blocks(client: NbdClient, indexes: Sequence[int]) -> Blocks:
-    """These blocks, in this order."""
+    """Yield the index and data of each of these blocks, in this order. A short block is padded with zeros."""
     for index in indexes:
         yield index, (await read_block(client, index)).ljust(BLOCK_BYTES, b"\0")

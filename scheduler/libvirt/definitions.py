@@ -59,7 +59,10 @@ def lacking(kept: Iterable[Definition], offered: Iterable[Definition]) -> list[D
 
 
 def in_use(definitions: Iterable[Definition]) -> dict[str, Definition]:
-    """By SR, without what is removed. If hosts that were apart have added one storage twice, all choose the same."""
+    """Return the newest definition of each SR that is not removed.
+
+    If hosts that were apart have added one storage twice, all choose the same.
+    """
     return {each.sr: each for _, each in sorted(newest(definitions).items()) if not each.removed}
 
 

@@ -19,7 +19,10 @@ from scheduler.records.hardware import VERSIONED_MACHINE, chipset_of
 
 
 def listed_in(capabilities: str) -> tuple[str, ...]:
-    """As `HostFacts.machine_types`, from libvirt's capabilities. What `pc` and `q35` stand for comes first."""
+    """Return the versioned machine types in libvirt's capabilities, as `HostFacts.machine_types` has them.
+
+    What `pc` and `q35` stand for comes first.
+    """
     machines = fromstring(capabilities).findall("guest/arch[@name='x86_64']/machine")
     defaults = {each.get("canonical") for each in machines if each.text in ("pc", "q35")}
 
@@ -37,7 +40,10 @@ def newest(chipset: str, hosts: Iterable[Sequence[str]]) -> str:
 
 
 def pinned(vm: Vm) -> str:
-    """Its version. Empty if it has none yet, or if other firmware has given it another chipset since."""
+    """Return the versioned machine type that the VM is pinned to.
+
+    Empty if it has none yet, or if other firmware has given it another chipset since.
+    """
     names = (vm.hardware.machine_type, vm.machine)
     return next((name for name in names if VERSIONED_MACHINE.fullmatch(name) and chipset_of(name) == vm.chipset), "")
 

@@ -191,14 +191,14 @@ class Vm:
 
     @property
     def media(self) -> tuple[Slot, ...]:
-        """Its disks and its CDs."""
+        """The slots of the VM's disks and CDs."""
         return (*self.slots, *self.cds)
 
     def slot_of(self, disk_id: str) -> Slot | None:
         return next((slot for slot in self.media if slot.disk_id == disk_id), None)
 
     def without(self, disk_ids: Collection[str]) -> Vm:
-        """Without these, whether they are disks or CDs."""
+        """Return the record without these disks or CDs."""
         vm = replace(self, slots=tuple(slot for slot in self.slots if slot.disk_id not in disk_ids))
         if vm.drivers_cd is not None and vm.drivers_cd.disk_id in disk_ids:
             vm = replace(vm, drivers_cd=None)
@@ -314,7 +314,10 @@ def pci_place(vm: Vm, place: int) -> tuple[int, int]:
 
 
 def pci_addresses(vm: Vm) -> tuple[tuple[str, str], ...]:
-    """As `VmFacts.pci_addresses`, in QEMU. libvirt chooses those of an adopted VM."""
+    """Return the PCI addresses of the VM's NICs and virtio disks in QEMU, as `VmFacts.pci_addresses` has them.
+
+    libvirt chooses those of an adopted VM.
+    """
     places = [(nic.mac, nic.position) for nic in vm.nics]
     places += [(slot.disk_id, NICS_MAX + slot.position) for slot in vm.slots if vm.hardware.bus == "virtio"]
     return tuple((key, "0000:{:02x}:{:02x}.0".format(*pci_place(vm, place))) for key, place in places if not vm.adopted)

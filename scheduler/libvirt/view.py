@@ -381,7 +381,7 @@ class View:
     # ----------------------------------------------------------------------------------------------------------- facts
 
     def traits(self) -> Traits:
-        """Where hosts differ, those that hold for all of them."""
+        """Return the pool's traits. Where hosts differ, they are those that hold for all of them."""
         kinds = {each.report.host.hypervisor for each in self.hosts.values()}
         is_xen = kinds == {"xen"}
         return Traits(

@@ -139,7 +139,7 @@ class Frames:
         return b"".join(pieces)
 
     async def prove_key(self, key: bytes, *, as_agent: bool) -> None:
-        """Raises Refused if the other end has another key."""
+        """Prove to each other that both ends have the cluster's key. Raises Refused if the other end has another key."""
         mine = os.urandom(_NONCE_BYTES)
         await self.stream.send_all(_MAGIC + mine)
         if await self.read(len(_MAGIC)) != _MAGIC:
@@ -298,7 +298,10 @@ class Agent:
         send: Callable[[trio.abc.Stream], Awaitable[None]] | None,
         progress: Progress = lambda done: None,
     ) -> A:
-        """Like `call`, while `send` writes to the connection, as for `Channel.unframed`. It returns if that breaks."""
+        """Make a call like `call`, while `send` writes to the connection, as for `Channel.unframed`.
+
+        `send` returns if the connection breaks.
+        """
         async with await self._open(call.packed) as stream:
             with first_error():
                 async with trio.open_nursery() as nursery:

@@ -103,7 +103,7 @@ def free_count(subnet: SubnetRecord, taken: Collection[str]) -> int:
 
 
 def has_ranges(subnet: SubnetRecord) -> bool:
-    """False if the subnet's allocation ranges were removed."""
+    """Return whether the subnet has an allocation range. They may all have been removed."""
     return any(first <= last for first, last in _bounds(subnet))
 
 

@@ -49,7 +49,7 @@ class FixedIp:
 
     @property
     def with_prefix(self) -> str:
-        """As a guest is configured with it: 10.0.0.5/24."""
+        """The address as a guest is configured with it: 10.0.0.5/24."""
         return f"{self.address}/{self.subnet.cidr.partition('/')[2]}"
 
 
@@ -69,7 +69,7 @@ class Port:
 
     @property
     def ipv4(self) -> str:
-        """Its first IPv4 address; empty if it has none."""
+        """The port's first IPv4 address; empty if it has none."""
         return next((each.address for each in self.fixed if "." in each.address), "")
 
     def target_of(self, record: FloatingIpRecord | PortForwardingRecord) -> str:

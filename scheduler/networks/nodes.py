@@ -65,7 +65,7 @@ class Conflict:
 
 
 def read_nodes(connection: Connection) -> Nodes:
-    """As a controller last saw them."""
+    """Return the nodes' addresses and ports, as a controller last saw them."""
     plain = json.loads(read_note(connection, _NO_POOL, _NODES) or "{}")
     addresses = {name: tuple(each) for name, each in plain.get("addresses", {}).items()}
     proxies = tuple((address, port) for address, port in plain.get("proxies", ()))
@@ -115,7 +115,10 @@ def read_filter(connection: Connection, networks: Iterable[NetworkRecord]) -> No
 
 
 def conflicts(connection: Connection) -> list[Conflict]:
-    """They come from earlier releases, or from a machine that got its address later."""
+    """Return the nodes' addresses that something in the cloud has too.
+
+    They come from earlier releases, or from a machine that got its address later.
+    """
     owners, found = read_nodes(connection).owners(), []
     table = store.TABLES[AddressRecord]
     for used in connection.execute(table.select().where(table.c.address.in_(owners)).order_by(table.c.id)).all():

@@ -62,7 +62,7 @@ _INSTEAD: Final = "use `ringstead image pull cirros` instead"
 
 
 def check_machine(image: str = "demo image", instead: str = _INSTEAD) -> None:
-    """Raises `BuildError`, with what to do, if this machine cannot build the image."""
+    """Raise `BuildError`, with what to do, if this machine cannot build the image."""
     try:
         system = platform.freedesktop_os_release()
     except OSError:

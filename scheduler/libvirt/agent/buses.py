@@ -35,7 +35,7 @@ _IDE_DISKS: Final = (Address("ide"), Address("ide", unit=1), Address("ide", bus=
 
 
 def disk_address(vm: Vm, position: int) -> Address | None:
-    """None for a virtio disk, which is a PCI device itself."""
+    """Return the address of the disk at that position, or None for a virtio disk, which is a PCI device itself."""
     bus, model = vm.hardware.bus, vm.hardware.scsi_model
     if bus == "virtio":
         return None
@@ -52,7 +52,7 @@ def disk_address(vm: Vm, position: int) -> Address | None:
 
 
 def second_drive_address(vm: Vm) -> Address | None:
-    """None where it is next to the first CD drive."""
+    """Return the address of the second CD drive, or None where it is next to the first."""
     return Address("sata") if (vm.hardware.bus, vm.chipset) == ("ide", "pc") else None
 
 

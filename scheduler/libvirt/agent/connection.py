@@ -52,7 +52,8 @@ log = structlog.get_logger("scheduler.agent")
 
 @cache
 def _start_events() -> None:
-    """Once in a process, after its fork and before its first connection."""
+    """Start the thread of libvirt's event loop. Call it once in a process, after its fork and before its first connection.
+    """
 
     def run() -> None:
         while True:
@@ -198,7 +199,7 @@ class Libvirt:
     async def call_guest(
         self, domain: Domain, function: Callable[..., Any], *arguments: Any, answer_s: int = GUEST_ANSWER_S
     ) -> Any:
-        """As `call`, for a function that waits for the domain's guest agent. That has `answer_s` for each command."""
+        """Run, like `call`, a function that waits for the domain's guest agent. That has `answer_s` for each command."""
         uuid = domain.UUIDString()
         async with self.workers.guest_agent(uuid):
             await self.call(domain.agentSetResponseTimeout, answer_s)
@@ -212,7 +213,8 @@ class Libvirt:
             return None
 
     async def pause(self, domain: Domain) -> None:
-        """Raises TryAgain if the domain is stalled: libvirt keeps that reason, and such a pause is ended."""
+        """Pause the domain. Raises TryAgain if the domain is stalled: libvirt keeps that reason, and such a pause is ended.
+        """
         async with self._pausing[domain.UUIDString()]:
             if not await self.call(is_stalled, domain):
                 await self.call(mark_stalled, domain, False)  # an agent that has died may have left the mark

@@ -45,7 +45,10 @@ class ConnectionPool:
         return getattr(self._thread, "connection", self.first)
 
     def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Blocks. Raises libvirtError, or Disconnected if the call's outcome is unknown."""
+        """Call a function of libvirt on a borrowed connection.
+
+        Blocks. Raises libvirtError, or Disconnected if the call's outcome is unknown.
+        """
         with self._borrowed() as connection:
             try:
                 return _moved(function, connection)(*(_moved(each, connection) for each in arguments))

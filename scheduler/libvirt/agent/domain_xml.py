@@ -157,7 +157,7 @@ def _add_enlightenments(domain: Element, clock: Element) -> None:
 
 
 def _add_disk_controllers(devices: Element, vm: Vm) -> None:
-    """They take the PCI places that virtio disks would have."""
+    """Add the VM's SCSI and SATA controllers to `devices`. They take the PCI places that virtio disks would have."""
     for kind, index in buses.controllers(vm):
         controller = add(devices, "controller", type=kind, index=index)
         if kind == "scsi":
@@ -270,7 +270,9 @@ def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
 
 
 def _serial(vm: Vm, disk_id: str) -> str:
-    """At most 20 characters. A server's own disks have the root's UUID and a suffix, which older VMs' serials lack.
+    """Return the serial number that the guest sees for a disk, in at most 20 characters.
+
+    A server's own disks have the root's UUID and a suffix, which older VMs' serials lack.
 
     Multipath would take SCSI disks with equal serial numbers for one.
     """
@@ -316,7 +318,10 @@ def multiqueue_macs(element: Element) -> tuple[str, ...]:
 
 
 def nic_element(vm: Vm, nic: Nic) -> Element:
-    """Without a boot ROM: a guest with an empty disk would try the network for ever."""
+    """Return the `interface` element of a NIC.
+
+    It has no boot ROM: a guest with an empty disk would try the network for ever.
+    """
     if nic.bridge == SWITCHED:
         interface = Element("interface", type="ethernet")
         add(interface, "target", dev=tap_name(nic.mac), managed="no")

@@ -29,13 +29,13 @@ class Unreadable(Refused):
 
 
 def encode_record(record: Any) -> bytes:
-    """As JSON, so that an operator can read it."""
+    """Encode a record with its format and checksum, as JSON so that an operator can read it."""
     fields = _CONVERTER.unstructure(record)
     return json.dumps({"format": FORMAT, "checksum": _checksum(fields), "record": fields}, indent=1).encode()
 
 
 def decode_record(data: bytes, kind: type[T], where: object) -> T:
-    """Raises Unreadable, naming `where`."""
+    """Check and decode what `encode_record` wrote. Raises Unreadable, naming `where`."""
     try:
         stored = json.loads(data)
         if stored["format"] != FORMAT:
@@ -52,7 +52,7 @@ def _checksum(fields: Any) -> str:
 
 
 def read_record(path: Path, kind: type[T]) -> T | None:
-    """None if there is no such file. Raises Unreadable, OSError."""
+    """Read a record from its file; None if there is no such file. Raises Unreadable, OSError."""
     try:
         return decode_record(path.read_bytes(), kind, path)
     except FileNotFoundError:
@@ -60,12 +60,12 @@ def read_record(path: Path, kind: type[T]) -> T | None:
 
 
 def write_record(path: Path, record: Any) -> None:
-    """Raises OSError."""
+    """Replace a record's file, durably and atomically. Raises OSError."""
     write_file(path, encode_record(record))
 
 
 def write_file(path: Path, data: bytes, mode: int = 0o640) -> None:
-    """After a crash the file is the old one or the new one. Raises OSError."""
+    """Replace a file durably. After a crash the file is the old one or the new one. Raises OSError."""
     partial = path.with_name(f".{path.name}.{uuid.uuid4().hex[:8]}.partial")
     try:
         with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode), "wb") as file:

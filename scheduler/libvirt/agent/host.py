@@ -85,7 +85,7 @@ class Host:
         self._machine: tuple[Any, Machine] | None = None
 
     def set_identity(self, **changes: Any) -> None:
-        """This call blocks the thread."""
+        """Change fields of the host's identity, and save it. This blocks the thread."""
         identity = replace(self.identity, **changes)
         write_record(self._identity_file, identity)
         self.identity = identity
@@ -96,13 +96,13 @@ class Host:
         self.list_changed()
 
     def list_changed(self) -> None:
-        """Like `changed`, for disks on the ring outside this host's share."""
+        """Announce a change like `changed`, for disks on the ring outside this host's share."""
         self.generation = uuid.uuid4().hex
         self.next_change.set()
         self.next_change = trio.Event()
 
     async def machine(self) -> Machine:
-        """Raises Unreachable, Refused."""
+        """Return what the machine offers, read once for each connection to libvirt. Raises Unreachable, Refused."""
         connection = self.libvirt.connection
         if self._machine is None or self._machine[0] is not connection:
             self._machine = connection, await self.libvirt.call(read_machine, connection, self.settings.hypervisor)
@@ -122,7 +122,10 @@ class Host:
         return OVERHEAD_MIB[(await self.machine()).hypervisor] * MIB
 
     def require_self(self, asked: tuple[str, str] | None) -> None:
-        """Raises Unreachable if a call is meant for another uuid and name. A rename or a reinstall changes only one."""
+        """Raise Unreachable if a call is meant for a host with another uuid and another name.
+
+        A rename or a reinstall changes only one.
+        """
         if asked is not None and asked[0] != self.uuid and asked[1] != self.name:
             raise Unreachable(f"host {self.name} answers at the address of host {asked[1]}")
 
@@ -156,7 +159,10 @@ class Host:
             raise TryAgain(f"another operation interrupted the work on server {server_id}")
 
     def interrupt(self, server_id: str) -> None:
-        """Before waiting for a server's lock to switch or delete it. Work that is about to end may still do so."""
+        """Cancel the server's interruptible work after GIVE_WAY_S.
+
+        Call it before waiting for its lock to switch or delete it. Work that is about to end may still do so.
+        """
         if (scope := self._giving_way.get(server_id)) is not None:
             scope.deadline = min(scope.deadline, trio.current_time() + GIVE_WAY_S)
 
@@ -166,7 +172,7 @@ class Host:
             raise TryAgain(f"server {vm.name} is being moved")
 
     async def domain(self, vm: Vm) -> Domain | None:
-        """Its domain, while it runs or is paused."""
+        """Return the VM's domain while it runs or is paused, or else None."""
         return await self.libvirt.domain(vm.uuid)
 
     async def is_suspended(self, vm: Vm) -> bool:
@@ -174,14 +180,14 @@ class Host:
         return await trio.Path(self.vms.files(vm.server_id).memory).exists()
 
     async def require_halted(self, vm: Vm) -> None:
-        """Raises WrongState."""
+        """Raise WrongState if the VM runs, is paused or is suspended."""
         if await self.domain(vm) is not None or await self.is_suspended(vm):
             raise WrongState(f"server {vm.name} must be stopped for this")
 
     # ----------------------------------------------------------------------------------------------------------- disks
 
     def storage(self, sr: str) -> Storage:
-        """Raises NextSr."""
+        """Return the storage with that uuid. Raises NextSr if this host does not reach it, or it hangs."""
         if sr not in self.storages:
             raise NextSr(f"host {self.name} does not reach storage {sr}")
         if self.watch.hangs(sr):
@@ -189,13 +195,13 @@ class Host:
         return self.storages[sr]
 
     async def disk(self, sr: str, disk_id: str) -> Disk:
-        """Raises Gone, NextSr."""
+        """Return a disk's record from its storage. Raises Gone, NextSr."""
         if (disk := await self.storage(sr).find(disk_id)) is None:
             raise Gone(f"storage {self.storage(sr).name} has no disk {disk_id}")
         return disk
 
     def require_holder(self, disk: Disk) -> None:
-        """Raises TryAgain if another host may be writing to it."""
+        """Raise TryAgain if another host holds the disk, and so may be writing to it."""
         if disk.holder not in ("", self.uuid):
             raise TryAgain(f"disk {disk.name} is in use on another host")
 
@@ -217,7 +223,10 @@ class Host:
 
     @asynccontextmanager
     async def locked_with_original(self, sr: str, disk_id: str) -> AsyncIterator[Disk]:
-        """Like `locked_disk`. For a snapshot, its disk is locked too, because the two share data."""
+        """Lock a disk like `locked_disk`, and yield its record.
+
+        For a snapshot, its disk is locked too, because the two share data.
+        """
         disk = await self.disk(sr, disk_id)
         async with AsyncExitStack() as stack:
             if not disk.snapshot_of:

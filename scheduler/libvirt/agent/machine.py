@@ -21,7 +21,7 @@ DOMAIN_TYPES: Final = {"kvm": "kvm", "xen": "xen", "emulation": "qemu"}
 
 @dataclass(frozen=True)
 class Machine:
-    """As libvirt describes it. It is read once for each connection."""
+    """The host's hardware and hypervisor, as libvirt describes them. It is read once for each connection."""
 
     hypervisor: str
     memory_bytes: int
@@ -55,7 +55,7 @@ def has_virtualization(cpuinfo: str) -> bool:
 
 
 def choose_hypervisor(capabilities: str, can_virtualize: bool, wanted: str = "") -> str:
-    """From libvirt's capabilities. Raises Refused."""
+    """Return `wanted`, or else the best hypervisor that libvirt's capabilities offer. Raises Refused."""
     types = {
         each.get("type") for each in ElementTree.fromstring(capabilities).findall("guest/arch[@name='x86_64']/domain")
     }
@@ -75,7 +75,7 @@ def qemu_ids(capabilities: str) -> tuple[int, int] | None:
 
 
 def read_machine(connection: Any, wanted: str) -> Machine:
-    """Blocks. Raises libvirt's errors, Refused."""
+    """Ask libvirt what the machine offers. Blocks. Raises libvirt's errors, Refused."""
     can_virtualize = has_virtualization(Path("/proc/cpuinfo").read_text())
     capabilities = connection.getCapabilities()
     hypervisor = choose_hypervisor(capabilities, can_virtualize, wanted)

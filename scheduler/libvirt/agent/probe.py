@@ -21,7 +21,10 @@ from scheduler.libvirt.agent.machine import default_uri, read_machine
 
 
 def probe(uri: str, hypervisor: str, cpu_model: str = "") -> dict[str, Any]:
-    """Raises libvirt's errors, Refused."""
+    """Connect to libvirt, and return the machine's hypervisor, version, QEMU account and CPU.
+
+    Raises libvirt's errors, Refused.
+    """
     with closing(libvirt.open(uri)) as connection:
         machine = read_machine(connection, hypervisor)
         offer = machine.cpu_offer

@@ -45,7 +45,7 @@ _LOCK: Final = "the ring's configuration"
 
 
 def ring_of(host: Host) -> RingStorage | None:
-    """None until the ring is configured."""
+    """Return the host's ring storage, or None until the ring is configured."""
     return storage if isinstance(storage := host.storages.get(RING_SR), RingStorage) else None
 
 
@@ -55,7 +55,10 @@ def ring_slots(vm: Vm) -> list[Slot]:
 
 
 async def renew_connections(host: Host, vm: Vm) -> list[Disk]:
-    """Before QEMU saves or migrates a guest, which one failed request would end. Returns its disks on the ring.
+    """Renew QEMU's connections to the VM's disks on the ring, and return those disks.
+
+    Call it before QEMU saves or migrates a guest, which one failed request would end. Raises NextSr if they do not
+    answer.
 
     Raises NextSr if they do not answer.
     """
@@ -97,7 +100,10 @@ def _wanted(host: Host, ring: RingStorage) -> Configure:
 
 
 async def _tell(host: Host, ring: RingStorage) -> Configure:
-    """Under a lock, so that an older configuration never arrives after a newer one."""
+    """Send the wanted configuration to the disk service, and return it.
+
+    A lock ensures that an older configuration never arrives after a newer one.
+    """
     async with host.locks[_LOCK]:
         await ring.call(told := _wanted(host, ring))
     return told

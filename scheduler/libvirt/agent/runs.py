@@ -101,7 +101,7 @@ class Runs:
         self._stored = dict(self._runs)
 
     def of(self, vm: Vm) -> Run:
-        """With an unknown ending if it has not run here."""
+        """Return the VM's last run. Its ending is unknown if the VM has not run here."""
         return self._runs.get(vm.uuid) or Run(self._boot, 0.0, Ending.UNKNOWN)
 
     def note(self, uuid: str, ending: Ending | None) -> None:
@@ -125,7 +125,7 @@ class Runs:
         self._noted.set()
 
     def catch_up(self, active: Collection[str]) -> None:
-        """With the uuids of libvirt's domains, after a time without its events."""
+        """Note the starts and crashes that were missed without libvirt's events. `active` has the uuids of its domains."""
         for vm in self._vms:
             if vm.uuid in active or self.of(vm).ending is None:
                 self.note(vm.uuid, None if vm.uuid in active else Ending.FAILURE)

@@ -11,7 +11,7 @@ from storage_node.wire.sockets import unix_name
 
 
 async def listen_at(path: Path) -> trio.SocketListener:
-    """At a Unix socket, in the place of an old one."""
+    """Listen at a Unix socket, replacing an old one at that path."""
     await trio.Path(path).unlink(missing_ok=True)
     listening = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

@@ -61,7 +61,7 @@ def _is_session(host: Host) -> bool:
 
 
 async def require(host: Host, vm: Vm) -> None:
-    """Raises NextHost if the VM has a TPM that this host cannot run."""
+    """Raise NextHost if the VM has a TPM that this host cannot run."""
     if vm.hardware.has_tpm and (reason := await obstacle(host)):
         raise NextHost(f"host {host.name} offers no TPM: {reason}")
 

@@ -69,7 +69,7 @@ class VmFiles:
 
     @property
     def serial_socket(self) -> Path:
-        """Its serial port, where the agent may not open QEMU's terminals."""
+        """The socket of the VM's serial port, for hosts whose agent may not open QEMU's terminals."""
         return self.folder / "serial"
 
     @property
@@ -82,7 +82,7 @@ class VmFiles:
         return TpmFiles(self.folder / "tpm")
 
     def read_variables(self) -> bytes | None:
-        """Its UEFI variables at one instant; None if QEMU keeps changing them. Blocks.
+        """Read the VM's UEFI variables at one instant; None if QEMU keeps changing them. Blocks.
 
         QEMU writes in place, so two reads must agree. The firmware recovers from any instant, as after a power cut.
         """
@@ -124,7 +124,7 @@ class Vms:
         return self._records.get(server_id)
 
     def get(self, server_id: str) -> Vm:
-        """Raises Gone."""
+        """Return a server's record. Raises Gone if it is not on this host."""
         if (vm := self.find(server_id)) is None:
             raise Gone(f"server {server_id} is not on this host")
         return vm
@@ -133,7 +133,10 @@ class Vms:
         return VmFiles(self._folder / checked_id(server_id))
 
     def read_nvram(self, server_id: str) -> bytes:
-        """Its packed `Nvram`, which is then durable here. Each report has it, and it seldom changes. Blocks."""
+        """Return the server's packed `Nvram`, which is then durable here.
+
+        Each report has it, and it seldom changes. Blocks.
+        """
         files, known = self.files(server_id), self._nvram.get(server_id)
         if (variables := files.read_variables()) is None:
             variables = Nvram.unpack(known[1]).variables if known else files.nvram.read_bytes()

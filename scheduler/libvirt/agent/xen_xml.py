@@ -62,7 +62,7 @@ def domain_xml(vm: Vm, is_hvm: bool, files: VmFiles, media: Mapping[str, Medium]
 
 
 def screen_address(files: VmFiles) -> str:
-    """Where the guest's VNC server listens, as QEMU's option."""
+    """Return where the guest's VNC server listens, as QEMU's option."""
     return f"unix:{files.screen}"
 
 
@@ -93,7 +93,10 @@ def cd_element(medium: Medium | None) -> Element:
 
 
 def nic_element(nic: Nic) -> Element:
-    """Without a model, a booting HVM guest also gets an emulated NIC, which Xen's drivers unplug."""
+    """Return the `interface` element of a NIC.
+
+    Without a model, a booting HVM guest also gets an emulated NIC, which Xen's drivers unplug.
+    """
     interface = Element("interface", type="bridge")
     add(interface, "source", bridge=nic.bridge)
     add(interface, "mac", address=nic.mac)

@@ -10,7 +10,10 @@ from scheduler.libvirt.wire import Call
 
 @dataclass(frozen=True)
 class AdoptVm(Call[None]):
-    """As `Hypervisor.adopt_server`. The caller has checked that no other host has the server or one of the disk ids."""
+    """Make a foreign domain a server's; see `Hypervisor.adopt_server`.
+
+    The caller has checked that no other host has the server or one of the disk ids.
+    """
 
     owner: str
     adoption: Adoption
@@ -18,7 +21,10 @@ class AdoptVm(Call[None]):
 
 @dataclass(frozen=True)
 class AdoptDisk(Call[None]):
-    """As `Hypervisor.adopt_disk`. The caller has checked that no other host has the disk id."""
+    """Give a foreign disk an owner and an id; see `Hypervisor.adopt_disk`.
+
+    The caller has checked that no other host has the disk id.
+    """
 
     owner: str
     uuid: str
@@ -34,7 +40,7 @@ class DisownVm(Call[None]):
 
 @dataclass(frozen=True)
 class DisownDisk(Call[None]):
-    """From now on the disk is nobody's. Its data stays."""
+    """Give a disk up, so that it is nobody's. Its data stays."""
 
     sr: str
     disk_id: str

@@ -28,14 +28,20 @@ class WantedSnapshot:
 
 @dataclass(frozen=True)
 class SnapshotTogether(Call[Consistency]):
-    """As `InstantVerbs.snapshot_together`. Raises TryAgain if the server is to be switched or deleted meanwhile."""
+    """Snapshot several disks at one instant; see `InstantVerbs.snapshot_together`.
+
+    Raises TryAgain if the server is to be switched or deleted meanwhile.
+    """
 
     snapshots: tuple[WantedSnapshot, ...]
 
 
 @dataclass(frozen=True)
 class ChangedBlocks(Call[list[int]]):
-    """As `BackupVerbs.changed_blocks`, for blocks of `scheduler.backups.vhd.BLOCK_BYTES`."""
+    """List the blocks of `scheduler.backups.vhd.BLOCK_BYTES` that differ between two snapshots.
+
+    See `BackupVerbs.changed_blocks`.
+    """
 
     changes = False
 

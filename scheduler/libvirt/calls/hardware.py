@@ -22,7 +22,7 @@ class SetHardware(Call[None]):
 
 @dataclass(frozen=True)
 class InsertCd(Call[None]):
-    """As `HardwareVerbs.insert_cd`. Without a CD, as `HardwareVerbs.check_drive`."""
+    """Insert a CD; see `HardwareVerbs.insert_cd`. Without a CD, only check the drive; see `HardwareVerbs.check_drive`."""
 
     server_id: str
     drivers: bool
@@ -31,6 +31,6 @@ class InsertCd(Call[None]):
 
 @dataclass(frozen=True)
 class UpdateCertificates(Call[tuple[str, ...]]):
-    """As `HardwareVerbs.update_secure_boot`."""
+    """Update a server's Secure Boot certificates; see `HardwareVerbs.update_secure_boot`."""
 
     server_id: str

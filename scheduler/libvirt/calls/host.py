@@ -38,7 +38,7 @@ class ReportChanges:
 
 @dataclass(frozen=True)
 class DescribeChanges(Call[ReportChanges]):
-    """Like `Describe`, but only what has changed since a `ReportChanges.version`. Earlier releases refuse it."""
+    """Report like `Describe`, but only what has changed since a `ReportChanges.version`. Earlier releases refuse it."""
 
     changes = False
     keeps_connection = True

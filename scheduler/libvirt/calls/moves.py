@@ -25,7 +25,10 @@ class MoveVm(Call[None]):
 
 @dataclass(frozen=True)
 class CheckTarget(Call[None]):
-    """Raises NextHost or NextSr unless the VM could come here. `domain` describes it if it has a guest's memory."""
+    """Check that the VM could come here.
+
+    Raises NextHost or NextSr if not. `domain` describes it if it has a guest's memory.
+    """
 
     changes = False
 

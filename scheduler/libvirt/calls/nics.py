@@ -9,7 +9,10 @@ from scheduler.libvirt.wire import Call
 
 @dataclass(frozen=True)
 class SetNics(Call[None]):
-    """As `Networking.set_cards`; `wanted` has MACs and bridges. A running guest has `wait_s` to release each NIC."""
+    """Change a server's NICs; see `Networking.set_cards`.
+
+    `wanted` has MACs and bridges. A running guest has `wait_s` to release each NIC.
+    """
 
     server_id: str
     wanted: tuple[tuple[str, str], ...]

@@ -76,21 +76,27 @@ def listing_problem(stores: Iterable[Store], answering: Container[str]) -> str:
 
 @dataclass(frozen=True)
 class ConfigureRing(Call[None]):
-    """From the controller to an agent, which passes it on. From then on the host reports the storage `ring`."""
+    """Configure the ring.
+
+    The controller sends it to an agent, which passes it on. From then on the host reports the storage `ring`.
+    """
 
     config: RingConfig
 
 
 @dataclass(frozen=True)
 class ReadRingConfig(Call[RingConfig | None]):
-    """From the controller: what the agent was last told. It may list stores of hosts that the controller never saw."""
+    """Ask an agent, for the controller, what configuration it was last told.
+
+    It may list stores of hosts that the controller never saw.
+    """
 
     changes = False
 
 
 @dataclass(frozen=True)
 class Configure(Call[None]):
-    """From the agent. The service stores it, and starts with it next time."""
+    """Configure the disk service. The agent sends it. The service stores it, and starts with it next time."""
 
     host: str
     config: RingConfig
@@ -182,7 +188,7 @@ class ChangeRingDisk(Call[None]):
 
 @dataclass(frozen=True)
 class GrowRingDisk(Call[None]):
-    """Never shrinks. Open connections keep the old size until `Reconnect`."""
+    """Grow a disk, but never shrink it. Open connections keep the old size until `Reconnect`."""
 
     seen: Disk
     size_bytes: int
@@ -223,7 +229,7 @@ class DeleteRingDisk(Call[None]):
 
 @dataclass(frozen=True)
 class Export:
-    """Where an NBD client finds a disk. Both stay valid when the service restarts."""
+    """The socket and the name at which an NBD client finds a disk. Both stay valid when the service restarts."""
 
     socket: str
     name: str
@@ -231,7 +237,7 @@ class Export:
 
 @dataclass(frozen=True)
 class ExportRingDisk(Call[Export]):
-    """For the guest of `server_id`, or without that for a tool.
+    """Export a disk over NBD for the guest of `server_id`, or without that for a tool.
 
     A guest reads while the disk is attached to its server, and writes while this host also holds it. A tool reads, and
     writes only to an unfinished disk. Other requests fail. While too few copies answer, requests wait.
@@ -308,7 +314,7 @@ class RewriteLostSectors(Call[None]):
 
 @dataclass(frozen=True)
 class RecoverRingDisk(Call[None]):
-    """For an operator who accepts a loss: go on from the best copy that answers, although no majority does.
+    """Go on from a disk's best copy that answers, although no majority does. It is for an operator who accepts a loss.
 
     `stores` are the new members, and must include that copy's. Raises WrongState if a majority answers.
     """
@@ -330,7 +336,7 @@ class SilentHosts:
 
 @dataclass(frozen=True)
 class ListSilentHosts(Call[SilentHosts]):
-    """From the controller to an agent, which passes it on."""
+    """Ask which hosts the disk service finds silent. The controller sends it to an agent, which passes it on."""
 
     changes = False
     keeps_connection = True

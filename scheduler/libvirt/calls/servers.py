@@ -43,7 +43,7 @@ class DestroyVm(Call[None]):
 
 @dataclass(frozen=True)
 class Power(Call[None]):
-    """As `Hypervisor.power`. The guest has `wait_s` to shut down or reboot."""
+    """Change a server's power state; see `Hypervisor.power`. The guest has `wait_s` to shut down or reboot."""
 
     cancellable = True
 
@@ -74,7 +74,7 @@ class Attach(Call[None]):
 
 @dataclass(frozen=True)
 class Detach(Call[None]):
-    """As `Hypervisor.detach_disk`. The guest has `wait_s` to release the disk."""
+    """Detach a disk from a server; see `Hypervisor.detach_disk`. The guest has `wait_s` to release the disk."""
 
     server_id: str
     sr: str
@@ -102,7 +102,7 @@ class Resize(Call[None]):
 
 @dataclass(frozen=True)
 class CheckFirmware(Call[None]):
-    """Raises NextHost if the host lacks it."""
+    """Check that the host has the firmware. Raises NextHost if it lacks it."""
 
     changes = False
 
@@ -129,7 +129,7 @@ class RemoveOwnDisk(Call[None]):
 
 @dataclass(frozen=True)
 class ReplaceDisk(Call[None]):
-    """As `Storage.replace`. Raises WrongState unless the VM that has the disk is halted."""
+    """Replace a disk by another; see `Storage.replace`. Raises WrongState unless the VM that has the disk is halted."""
 
     sr: str
     disk_id: str

@@ -23,7 +23,10 @@ def is_switched(vm: Vm) -> bool:
 
 
 def peer_of(report: Report) -> Peer | None:
-    """None for a host that takes no part. One whose guests are on the plan's networks does, whatever its agent reports."""
+    """Return the host as a peer in the network plan, or None if it takes no part.
+
+    A host whose guests are on the plan's networks does take part, whatever its agent reports.
+    """
     if SWITCHED not in report.bridges and not any(is_switched(each.vm) for each in report.vms):
         return None
     return _peer(report.host.uuid, report.host.address, report.ring_address)
@@ -31,7 +34,10 @@ def peer_of(report: Report) -> Peer | None:
 
 @lru_cache(maxsize=1024)
 def _peer(uuid: str, host_address: str, ring_address: str) -> Peer | None:
-    """It is cached, because checking the addresses takes long and each new report asks for all hosts."""
+    """Return the peer with these addresses, or None if the host's address is invalid.
+
+    It is cached, because checking the addresses takes long and each new report asks for all hosts.
+    """
     try:
         peer = Peer(uuid, host_address)
     except ValueError:

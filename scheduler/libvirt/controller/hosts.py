@@ -236,7 +236,7 @@ class Hosts:
         return any(link.following is not None for link in self.links.values())
 
     def changed(self) -> None:
-        """Call this after changing a link."""
+        """Mark the view as out of date. Call it after changing a link."""
         self._is_view_current = False
 
     def set_lost(self, link: Link, *, is_lost: bool) -> None:
@@ -296,7 +296,10 @@ class Hosts:
         )
 
     async def _identify(self, link: Link, report: Report) -> None:
-        """Before a report is taken for the link's. Raises Unreachable if it is another member's, and TryAgain."""
+        """Check which host a report is from, before it is taken for the link's.
+
+        Raises Unreachable if it is another member's, and TryAgain.
+        """
         name = link.agent.name
 
         def others() -> list[Link]:
@@ -351,7 +354,10 @@ class Hosts:
             link.following = None
 
     async def _await_change(self, link: Link, generation: str) -> bool:
-        """False if a verb has read the changed report meanwhile."""
+        """Wait until the host announces a change, or its report is due. Return whether the report must be read.
+
+        It need not be if a verb has read the changed report meanwhile.
+        """
         with suppress(HypervisorError):
             link.awaited = generation
             left_s = link.figures_due_s - trio.current_time()
@@ -600,7 +606,9 @@ class Hosts:
         return self.view
 
     async def refresh_changed(self) -> View:
-        """Like `refresh_all`, but without the hosts that would have announced a change. So it costs what has changed.
+        """Refresh the view like `refresh_all`, but skip the hosts that would have announced a change.
+
+        So it costs what has changed.
 
         A change of the last moment may be missing, and so may the work of a call that has not ended. So nothing may be
         deleted or taken over because this view lacks it.
@@ -685,7 +693,7 @@ class Hosts:
         return (await self.refresh_all()).vms.get(server_id)
 
     async def vm(self, server_id: str) -> Placed:
-        """Raises Gone."""
+        """Return a server's VM and its host. Raises Gone if the pool lacks it."""
         if (found := await self.find_vm(server_id)) is None:
             raise Gone(f"the pool has no server {server_id}")
         return found
@@ -702,19 +710,19 @@ class Hosts:
         return (await self.refresh_all()).disks.get(disk_id)
 
     async def disk(self, disk_id: str) -> Disk:
-        """Raises Gone."""
+        """Return a disk's record. Raises Gone if the pool lacks it."""
         if (found := await self.find_disk(disk_id)) is None:
             raise Gone(f"the pool has no disk {disk_id}")
         return found
 
     async def refresh_all(self) -> View:
-        """With new reports of all hosts that answer. Raises Unreachable if none does."""
+        """Read new reports of all hosts that answer, and return the view. Raises Unreachable if none does."""
         await self.refresh()
         self.require_any()
         return self.view
 
     def require_any(self) -> None:
-        """Raises Unreachable if the pool has hosts, and none can be used."""
+        """Raise Unreachable if the pool has hosts, and none can be used."""
         if self.links and all(link.problem for link in self.links.values()):
             raise Unreachable(next(iter(self.links.values())).problem)
 

@@ -25,7 +25,7 @@ Key: TypeAlias = tuple[str, str]
 
 
 class PlanSize:
-    """It measures only the parts that have changed since the last plan."""
+    """Keeps each plan within PLAN_BYTES_MAX. It measures only the parts that have changed since the last plan."""
 
     def __init__(self) -> None:
         self._built = self._plan = NetworkPlan()
@@ -33,7 +33,7 @@ class PlanSize:
         self._sizes: dict[Key, int] = {}
 
     def fit(self, built: BuiltPlan) -> BuiltPlan:
-        """Without the parts that there is no room for, and with a problem for each of those."""
+        """Return the plan without the parts that there is no room for, and with a problem for each of those."""
         change = difference(self._built, built.plan)
         self._built, self._plan = built.plan, change.applied_to(self._plan)
         for key in change.removed:

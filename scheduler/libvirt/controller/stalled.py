@@ -38,7 +38,7 @@ Idle guests pause after 30 s, and have done so by then. So a host's servers leav
 
 @dataclass(frozen=True)
 class HostStall:
-    """Since when a host has had stalled servers without a break, by trio's clock."""
+    """An unbroken period in which a host has had stalled servers, by trio's clock."""
 
     since_s: float
     excused_s: float

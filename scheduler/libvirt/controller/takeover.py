@@ -112,7 +112,7 @@ def _is_shut_out(view: View, placed: Placed) -> bool:
 
 
 def next_epoch(view: View, placed: Placed) -> int:
-    """For a VM's new home: above all its records, also those that no report has shown.
+    """Return the epoch for a VM's new home: above all its records, also those that no report has shown.
 
     The other end of a move may have the next one. So may the target of each interrupted takeover, which has raised the
     epochs of the disks on the ring first.

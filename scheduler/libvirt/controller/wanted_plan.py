@@ -62,7 +62,10 @@ class WantedPlan:
         return self._owners[1].get(group_id, set())
 
     async def read_whole(self, source: PlanSource, hosts: Callable[[], Sequence[Peer]], since: int) -> bool:
-        """Unless a read has begun after the moment `since`. Returns whether this call changed the plan."""
+        """Read the whole plan again, unless a read has begun after the moment `since`.
+
+        Returns whether this call changed the plan.
+        """
         async with self._reading:
             if self.read_at > since:
                 return False
@@ -78,7 +81,7 @@ class WantedPlan:
             return self._change(difference(self.plan, plan))
 
     async def read_group(self, source: PlanSource, group_id: str) -> None:
-        """Without waiting for a whole read."""
+        """Read one security group again and update it in the plan, without waiting for a whole read."""
         began_at = self.moment()
         group = await source.group(group_id)
         if began_at > max(self.read_at, self._groups.get(group_id, (0,))[0]):

@@ -29,7 +29,10 @@ async def _run(state_folder: str, socket_path: str, group: str = "") -> None:
 
 
 def configure_log() -> None:
-    """By default, structlog prints the local variables of a traceback, and those can be private keys or user data."""
+    """Log to stderr, with plain tracebacks.
+
+    By default, structlog prints the local variables of a traceback, and those can be private keys or user data.
+    """
     renderer = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=structlog.dev.plain_traceback)
     processors = [*structlog.get_config()["processors"][:-1], renderer]
     structlog.configure(processors=processors, logger_factory=structlog.PrintLoggerFactory(sys.stderr))

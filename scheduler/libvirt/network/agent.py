@@ -99,7 +99,7 @@ class NetworkAgent:
             return True
 
     def update_leases(self) -> None:
-        """After a change of the plan or of the host's devices."""
+        """Pass the present plan and devices to the lease protocol. Call it after either has changed."""
         is_confirmed = self.confirmed.exists()
         self.leases.configure(self.head, self._mtus[0], makes_vlans=self.makes_vlans, is_confirmed=is_confirmed)
         self.leases.tick()

@@ -101,7 +101,7 @@ class Switch:
 
     @property
     def own(self) -> Peer | None:
-        """This host in the plan."""
+        """Return this host's entry in the plan, or None if it has none."""
         return next((host for host in self.plan.cluster.hosts if host.id == self.host_id), None)
 
     @property

@@ -205,7 +205,7 @@ def _digest(*values: object) -> str:
 
 
 def _start_ticks(pid: int) -> int | None:
-    """When the process started, in clock ticks since the boot; None if it has ended. See proc_pid_stat(5)."""
+    """Return when the process started, in clock ticks since the boot; None if it has ended. See proc_pid_stat(5)."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except (FileNotFoundError, ProcessLookupError):

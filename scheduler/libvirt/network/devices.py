@@ -72,7 +72,10 @@ async def make_namespace(namespace: Namespace, sysctls: Mapping[str, int]) -> Li
 
 
 async def remove_namespace(namespace: Namespace) -> None:
-    """With its processes. Its devices go first: the kernel would free their names and VNIs only later."""
+    """Delete a namespace, and kill its processes.
+
+    Its devices go first: the kernel would free their names and VNIs only later.
+    """
     if not namespace.path.exists():
         return
     with suppress(OSError):  # the file is there, but nothing is mounted on it
@@ -92,7 +95,7 @@ async def remove_devices(namespace: Namespace, names: Collection[str]) -> None:
 
 
 async def make_bridge(namespace: Namespace, links: Links, mtu: int) -> None:
-    """Without snooping, multicast needs no querier."""
+    """Create the namespace's bridge, or bring it up with that MTU. Snooping is off, so multicast needs no querier."""
     made = f"link add name {BRIDGE} address {SERVICE_MAC} group {GROUP} type bridge mcast_snooping 0"
     if not is_up(links, BRIDGE) or links[BRIDGE]["mtu"] != mtu:
         await namespace.batch("ip", *(() if BRIDGE in links else (made,)), f"link set dev {BRIDGE} mtu {mtu} up")
@@ -119,7 +122,10 @@ async def make_uplink(namespace: Namespace, links: Links, network: Network, clus
 
 
 async def _provider_uplink(namespace: Namespace, network: Network, there: str) -> tuple[str, list[str], bool]:
-    """Its purpose, the commands that make it, and whether the host's side of it is in place."""
+    """Plan a provider network's uplink.
+
+    Return its purpose, the commands that make it, and whether the host's side of it is in place.
+    """
     device = (await links_of(HOST, network.device)).get(network.device)
     if device is None:
         raise Refused(f"this host has no device {network.device}")

@@ -45,7 +45,10 @@ class ServiceAddresses:
         self._applied: tuple[LocalNetwork, set[str]] | None = None
 
     async def apply(self, wanted: LocalNetwork) -> None:
-        """As `Part.apply`. A change that leaves the addresses as they are runs no program."""
+        """Give the bridge the service addresses that the network needs; see `Part.apply`.
+
+        A change that leaves the addresses as they are runs no program.
+        """
         subnets = dnsmasq.served_subnets(wanted.network)
         addresses = {f"{each.service_address}/{each.cidr.partition('/')[2]}" for each in subnets}
         if any(":" in each for each in addresses):

@@ -53,5 +53,5 @@ async def cut_off(_: object, call: CutOff, channel: Channel) -> None:
 
 
 async def end_cut() -> None:
-    """Also one that a killed agent has left."""
+    """Remove the rules that cut this machine off, also those that a killed agent has left."""
     await HOST.nft(_REMOVE)

@@ -39,7 +39,10 @@ _MARKS: Final = {"Docker": ("DOCKER-USER",), "ufw": ("ufw-user-input",), "firewa
 
 
 async def check_firewall(bridges: Sequence[str]) -> Firewall:
-    """Only one may run at a time. Raises HypervisorError and OSError."""
+    """Find out which of these bridges lose traffic to the host's firewall.
+
+    Only one check may run at a time. Raises HypervisorError and OSError.
+    """
     links, everywhere, dropped = await devices.links_of(HOST), filtered_ip_versions(), []
     for name in bridges:
         if devices.is_up(links, name) and (info := links[name].get("linkinfo", {})).get("info_kind") == "bridge":
@@ -83,7 +86,10 @@ async def _clean_up() -> None:
 
 
 async def _join(number: int, bridge: str, mtu: int) -> None:
-    """Like a provider network's uplink, the port changes neither the bridge's MTU nor its MAC."""
+    """Make the namespace for one end of the test, and connect it to the bridge.
+
+    Like a provider network's uplink, the port changes neither the bridge's MTU nor its MAC.
+    """
     namespace, port, mac, other = _ENDS[number], f"{_STAND_IN}{number}", f"{_MAC_PREFIX}{number}", 3 - number
     await devices.make_namespace(namespace, {"ipv6/conf/default/addr_gen_mode": 1})
     peer = f"name {UPLINK} address {mac} netns {namespace.name} group {devices.GROUP}"

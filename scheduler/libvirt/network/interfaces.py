@@ -44,7 +44,10 @@ async def set_addresses(namespace: Namespace, interfaces: Sequence[Interface]) -
 
 
 async def announce(place: Place, interfaces: Sequence[Interface]) -> None:
-    """When a MAC is set, the kernel sends a gratuitous ARP or a neighbour advertisement for each address of the device.
+    """Announce the interfaces' addresses to their neighbours, by setting each MAC again.
+
+    When a MAC is set, the kernel sends a gratuitous ARP or a neighbour advertisement for each address of the device. It
+    also forgets the device's neighbours.
 
     It also forgets the device's neighbours.
     """
@@ -56,7 +59,10 @@ async def announce(place: Place, interfaces: Sequence[Interface]) -> None:
 
 
 async def set_routes(namespace: Namespace, interfaces: Sequence[Interface], routes: Sequence[Route]) -> None:
-    """Of several routes to one destination, the last counts. A route that is refused does not hold up the others."""
+    """Make the namespace's static routes equal to `routes`.
+
+    Of several routes to one destination, the last counts. A route that is refused does not hold up the others.
+    """
     lines: list[str] = []
     on_link = {hop: f" dev {port_device(interfaces[0].mac)} onlink" for hop in outer_hops(interfaces, routes)}
     for version, anywhere in ((4, "0.0.0.0/0"), (6, "::/0")):

@@ -25,7 +25,10 @@ def port_device(mac: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class LocalNetwork:
-    """While it stays equal, nothing in the network's namespace has to change."""
+    """The part of the plan for one network on this host.
+
+    While it stays equal, nothing in the network's namespace has to change.
+    """
 
     cluster: Cluster
     network: Network

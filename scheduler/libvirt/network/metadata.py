@@ -103,7 +103,7 @@ def _document(documents: Mapping[str, bytes], path: list[str]) -> bytes | None:
 
 
 class MetadataService:
-    """It answers at the metadata address and at the service addresses."""
+    """One network's metadata service. It answers at the metadata address and at the service addresses."""
 
     def __init__(self, place: Place) -> None:
         self._place = place
@@ -113,12 +113,18 @@ class MetadataService:
         self._listens = False
 
     def forget_departed(self, wanted: LocalNetwork) -> None:
-        """Call it before the firewall lets an address's next port use it."""
+        """Forget the servers whose addresses now belong to another port, or to none.
+
+        Call it before the firewall lets an address's next port use it.
+        """
         owners = {address: port.owner_id for port in wanted.ports for address in port.addresses}
         self._servers = {address: each for address, each in self._servers.items() if owners.get(address) == each.id}
 
     async def apply(self, wanted: LocalNetwork) -> None:
-        """As `Part.apply`. Once the service is switched off, it knows no guest and closes every connection."""
+        """Update whom the service answers, and listen if it is on; see `Part.apply`.
+
+        Once the service is switched off, it knows no guest and closes every connection.
+        """
         is_on = bool(wanted.cluster.metadata_address and served_subnets(wanted.network))
         ports = [port for port in wanted.ports if is_on and port.owner_id in wanted.metadata]
         self._servers = {address: wanted.metadata[port.owner_id] for port in ports for address in port.addresses}
@@ -166,7 +172,7 @@ async def _next_event(stream: trio.SocketStream, connection: h11.Connection) -> 
 
 
 async def _read_signal(stream: trio.SocketStream, connection: h11.Connection) -> bytes | None:
-    """None if the body is too large."""
+    """Read the body of a guest's signal. Return None if it is too large."""
     if connection.they_are_waiting_for_100_continue:
         await stream.send_all(connection.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
     body = bytearray()

@@ -39,13 +39,16 @@ def _enter(descriptor: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Namespace:
-    """Without a name it is the host's own. Methods raise ProgramFailed and OSError."""
+    """A network namespace; without a name, the host's own. Methods raise ProgramFailed and OSError."""
 
     name: str = ""
 
     @property
     def path(self) -> Path:
-        """Where it is mounted. /proc/self would name the main thread's namespace, and that thread enters others."""
+        """The path at which the namespace is mounted.
+
+        /proc/self would name the main thread's namespace, and that thread enters others.
+        """
         return FOLDER / self.name if self.name else _OWN
 
     @contextmanager

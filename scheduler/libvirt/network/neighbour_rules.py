@@ -71,7 +71,7 @@ def stranger_limit(table_size: int, lease_count: int) -> int:
 
 
 def surroundings(thing: Router | Balancer, networks: Mapping[str, Network], limit: int) -> Surroundings:
-    """It stays equal while other networks change."""
+    """Return what a router's or load balancer's neighbour rules depend on. That stays equal while other networks change."""
     keys = dict.fromkeys(each.network_id for each in _inner(thing))
     found = tuple(networks[key] for key in keys if key in networks)
     return Surroundings(thing, found, tuple(map(id, found)), limit)
@@ -116,7 +116,7 @@ def _on_link(subnets: Sequence[Any], addresses: Iterable[Any]) -> list[str]:
 
 
 def _addresses_of(port: Port) -> list[Any]:
-    """With its address pairs of one address, as for keepalived."""
+    """Return the port's addresses, with its address pairs of one address, as for keepalived."""
     pairs = (ip_interface(pair.cidr) for pair in port.pairs)
     return [*map(ip_address, port.addresses), *(each.ip for each in pairs if each.network.num_addresses == 1)]
 

@@ -41,7 +41,7 @@ class Neighbours:
         self._tables: dict[str, Table] = {}
 
     async def apply(self, wanted: object) -> None:
-        """As `Part.apply`. It loads the rules."""
+        """Work out the known neighbours, and load their rules; see `Part.apply`."""
         async with self._loading:
             if (around := self.around) != self._written:
                 known = await trio.to_thread.run_sync(neighbour_rules.known_neighbours, around)
@@ -51,7 +51,10 @@ class Neighbours:
             await self._loader.load(self._tables)
 
     async def set_entries(self) -> None:
-        """After `apply`, once the interfaces have their addresses."""
+        """Give the kernel an entry for each known neighbour, and delete the stale ones.
+
+        Call it after `apply`, once the interfaces have their addresses.
+        """
         async with self._entering:
             namespace, known = self._place.namespace, set(self._known)
             replace_file(self._place.folder / _KNOWN_FILE, "\n".join(map(" ".join, known)))
@@ -63,7 +66,7 @@ class Neighbours:
                 await namespace.run("ip", "-force", "-batch", "-", text="\n".join(_adding(*each) for each in missing))
 
     async def catch_up(self) -> None:
-        """After a change of `around` alone. A new port counts as a stranger until then."""
+        """Update the rules and entries if `around` alone has changed. A new port counts as a stranger until then."""
         if self.around != self._written:
             await self.apply(None)
             await self.set_entries()

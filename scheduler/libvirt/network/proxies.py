@@ -39,7 +39,7 @@ class Proxies:
         self._is_cut_off = False
 
     async def connect(self, nodes: Sequence[tuple[str, int]], address: str) -> trio.SocketStream | None:
-        """For a guest that has connected to `address`. None if no proxy accepts."""
+        """Connect to a proxy for a guest that has connected to `address`. None if no proxy accepts."""
         now_s = trio.current_time()
         self._failed_s = {target: at_s for target, at_s in self._failed_s.items() if at_s > now_s - AVOID_S}
         own = await trio.Path(self.folder).glob(f"*{SOCKET_SUFFIX}") if self.folder else ()
@@ -62,7 +62,7 @@ class Proxies:
 
 
 async def _greet(target: Target, address: str) -> trio.SocketStream:
-    """Raises one of BROKEN."""
+    """Connect to a proxy, and have it accept a relayed connection. Raises one of BROKEN."""
     if isinstance(target, Path):
         with unix_name(str(target)) as path:
             stream = await trio.open_unix_socket(path)

@@ -37,7 +37,7 @@ def floating_addresses(router: Router) -> list[str]:
 
 
 def _own_address(router: Router) -> str:
-    """Its IPv4 address outside, if it has one."""
+    """Return the router's IPv4 address outside, or "" if it has none."""
     addresses = router.outside.addresses if router.outside else ()
     return next((each.partition("/")[0] for each in addresses if version_of(each) == 4), "")
 
@@ -47,13 +47,13 @@ def _cidrs(interfaces: Iterable[Interface]) -> list[str]:
 
 
 def _blocks(cidrs: Iterable[str], version: int) -> list[Any]:
-    """Without overlaps, which a set of nftables refuses."""
+    """Return the CIDRs of that IP version as networks without overlaps, which a set of nftables refuses."""
     blocks: list[Any] = [ip_interface(each).network for each in cidrs if version_of(each) == version]
     return list(collapse_addresses(blocks))
 
 
 def _behind(router: Router, version: int) -> list[Any]:
-    """Its subnets, and what its static routes lead to inside."""
+    """Return the router's inside subnets, and what its static routes lead to there."""
     subnets = _blocks(_cidrs(router.inside), version)
     routed = (r.destination for r in router.routes if any(ip_address(r.next_hop) in each for each in subnets))
     return _blocks((*_cidrs(router.inside), *routed), version)

@@ -67,7 +67,7 @@ def _make_folders(state_folder: Path) -> None:
 
 
 async def _listen(path: Path, group: str) -> trio.SocketListener:
-    """Under the umask, only root can connect until the mode is set."""
+    """Listen at a Unix socket that `group` may use. Under the umask, only root can connect until the mode is set."""
     listener = await listen_at(path)
     try:
         shutil.chown(path, group=group or os.getegid())

@@ -38,7 +38,7 @@ class PlanStore:
         self._database = sqlite3.connect(path, check_same_thread=False)
 
     def read(self) -> tuple[Head, NetworkPlan]:
-        """Raises Unreadable."""
+        """Read the stored head and plan. Raises Unreadable."""
         head = Head(0, Identity(), Cluster())
         kinds: dict[str, Any] = {kind: {} for kind in KINDS}
         try:
@@ -56,7 +56,7 @@ class PlanStore:
         return head, NetworkPlan(head.cluster, **kinds)
 
     def write(self, head: Head, change: Change) -> None:
-        """Raises OSError."""
+        """Store the head and a change of the plan, in one transaction. Raises OSError."""
         rows = [(kind, key, encode_record(part)) for kind in KINDS for key, part in change.changed.parts(kind).items()]
         try:
             with self._database as database:

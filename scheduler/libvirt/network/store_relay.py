@@ -28,7 +28,8 @@ CONNECTIONS_MAX: Final = 32
 
 
 class StoreRelayService:
-    """It listens once the network has had a database's port on this host."""
+    """Relays one network's database guests to a proxy. It listens once the network has had a database's port on this host.
+    """
 
     def __init__(self, place: Place) -> None:
         self._place = place
@@ -39,7 +40,7 @@ class StoreRelayService:
         self._listens = False
 
     def admit(self, wanted: LocalNetwork) -> None:
-        """Call it before the firewall lets an address's next port use it."""
+        """Update which addresses may connect. Call it before the firewall lets an address's next port use it."""
         self._wanted = wanted.cluster.store_relay or StoreRelay()
         allowed = set(self._wanted.port_ids)
         self._ports = {address: port.id for port in wanted.ports if port.id in allowed for address in port.addresses}

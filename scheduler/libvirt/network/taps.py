@@ -38,7 +38,10 @@ async def read_taps() -> dict[str, str]:
 
 
 async def add_taps(server_id: str, macs: Collection[str], multiqueue: Collection[str] = ()) -> None:
-    """They stay down until `connect`. One that exists is kept. Without an owner, any local user could open them."""
+    """Create a tap for each MAC.
+
+    They stay down until `connect`. One that exists is kept. Without an owner, any local user could open them.
+    """
     lines = (f"tuntap add dev {tap_name(m)} mode tap user 0 vnet_hdr{' multi_queue' * (m in multiqueue)}" for m in macs)
     await HOST.batch("ip", *lines, check=False)
     await HOST.batch("ip", *(f'link set dev {tap_name(mac)} alias "server {server_id}"' for mac in macs))

@@ -33,7 +33,11 @@ _IP_AND_UDP_BYTES: Final = 28
 
 
 async def check_tunnels(plan: NetworkPlan, own: Peer, mtu: int, wait_s: float) -> TunnelFaults:
-    """Only one may run at a time. Raises HypervisorError and OSError."""
+    """Send datagrams to the other hosts through a scratch overlay. Return the hosts that were not heard, or not at full
+    size.
+
+    Only one check may run at a time. Raises HypervisorError and OSError.
+    """
     taken = {network.vni for network in plan.networks.values()}
     network = Network("check", mtu, next(vni for vni in range(VNI_MAX, 0, -1) if vni not in taken))
     address = _FIRST_ADDRESS + plan.cluster.hosts.index(own)

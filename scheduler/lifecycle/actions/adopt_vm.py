@@ -110,7 +110,7 @@ async def adopt_nics(job: Job) -> Outcome:
 def _add_port(
     job: Job, connection: Connection, server: ServerRecord, network: NetworkRecord, mac: str, reported: Sequence[str]
 ) -> None:
-    """Raises SchedulerError."""
+    """Record a port for an adopted NIC, with its MAC, addresses and security groups. Raises SchedulerError."""
     ports.lock(connection)
     references.joinable_network(connection, network.id, server.project)
     subnets = [ip_network(each.cidr) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
@@ -154,7 +154,10 @@ async def adopt_boot_settings(job: Job) -> Outcome:
 
 
 async def _read_first_boot(job: Job, server: ServerRecord) -> FirstBootRecord:
-    """From a snapshot, since the guest has the drive open. HypervisorError, RequestError."""
+    """Read a first-boot record back from the server's config drive.
+
+    It reads a snapshot, since the guest has the drive open. Raises HypervisorError, RequestError.
+    """
     from scheduler.first_boot.user_data import check_size
 
     hypervisor, snapshot = job.tools.pools.hypervisor(server.pool_id), scratch_id(job.task, 0)

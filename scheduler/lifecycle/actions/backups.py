@@ -220,7 +220,7 @@ class _Export:
         self._increments = 0
 
     async def run(self) -> Manifest:
-        """Raises Damaged."""
+        """Copy the backup's disks to the store, verify them, and return the manifest. Raises Damaged."""
         job, backup, count = self._job, self._backup, len(self._backup.disks)
         written = []
         for index in range(count):
@@ -251,7 +251,8 @@ class _Export:
             )
 
     async def _incremental(self, index: int, progress: Progress) -> Written | None:
-        """None where the changes are not known."""
+        """Copy only the blocks of a disk that have changed since the base backup. Return None if the changes are not known.
+        """
         base, disk = self._base, self._backup.disks[index]
         if (
             base is None

@@ -81,7 +81,7 @@ class Subject:
         return lambda connection: store.change(connection, ServerRecord, self.server.id, **fields)
 
     async def root(self) -> DiskFacts:
-        """Its root disk. Its other own disks lie beside it."""
+        """Return the server's root disk. Its other own disks lie beside it."""
         for disk in (await self.job.tools.pools.poll(self.server.pool_id, fresh=True)).disks:
             if disk.disk_id == self.server.disk_id:
                 return disk
@@ -108,7 +108,7 @@ class Subject:
         return any(each.disk_id == self.disk(Companion.CONFIG_DRIVE) for each in (await self.vm()).disks)
 
     async def guest(self, *, pending: bool = False) -> Guest | None:
-        """With the devices that it has now."""
+        """Return what the server's config drive would say, with the devices that it has now."""
         return await present_guest(self.job, self.server, await self.vm(), pending=pending)
 
     async def write_drive(self, guest: Guest | None) -> None:
@@ -146,7 +146,7 @@ async def halt_server(job: Job) -> Outcome:
 
 
 async def start_if_it_ran(job: Job) -> Outcome:
-    """After a change, or after its rollback."""
+    """Start the server if it ran before a change. This also follows the change's rollback."""
     return await start_again(job) if job.data(StartData).start else Outcome()
 
 
@@ -261,7 +261,7 @@ async def prepare_rescue(job: Job) -> Outcome:
 
 
 async def enter_rescue(job: Job) -> Outcome:
-    """It boots the rescue system from now on."""
+    """Make the server boot the rescue system from now on."""
     subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server = subject.server
     if image.is_iso:
@@ -273,7 +273,7 @@ async def enter_rescue(job: Job) -> Outcome:
 
 
 async def leave_rescue(job: Job) -> Outcome:
-    """It is as it was before the rescue, however far that had come."""
+    """Put the server back as it was before the rescue, however far that had come."""
     subject = await Subject.of(job)
     discarded = await discard_prepared(job)
     await subject.verbs.boot_from(subject.server.id, subject.server.disk_id)

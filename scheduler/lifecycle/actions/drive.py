@@ -19,7 +19,10 @@ from scheduler.tasks.tools import Job
 
 
 async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending: bool = False) -> Guest | None:
-    """With the devices that the VM has. As in a build, NICs without a port come first and use DHCP."""
+    """Return what the server's config drive would say, with the devices that its VM has.
+
+    As in a build, NICs without a port come first and use DHCP.
+    """
     transact = job.tools.database.transact
     services = await transact(read_services)
     managed = [port.guest_interface(services) for port in await transact(lambda c: read_ports(c, server.id))]

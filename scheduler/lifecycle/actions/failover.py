@@ -68,12 +68,12 @@ async def take_server(job: Job) -> Outcome:
 
 
 async def abort_failover(job: Job) -> Outcome:
-    """As `abort_move`, but a server that has arrived halted still counts as one that should run."""
+    """Roll a failover back like `abort_move`, but a server that has arrived halted still counts as one that should run."""
     return replace(await abort_move(job), data=TaskData())
 
 
 async def settle_failover(job: Job) -> Outcome:
-    """As `settle_move`. The tasks that waited for the lost host go on at once."""
+    """Record the server's new place like `settle_move`. The tasks that waited for the lost host go on at once."""
     outcome = await settle_move(job)
     return replace(outcome, changes=[*outcome.changes, lambda connection: tasks.hurry(connection, job.task.subject)])
 

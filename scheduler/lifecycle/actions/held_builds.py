@@ -31,7 +31,7 @@ async def _protected_volume_id(job: Job) -> str:
 
 
 async def require_no_hidden_volume(job: Job) -> None:
-    """Raises MayHaveRun if only a silent host can have the volume."""
+    """Raise MayHaveRun if only a silent host can have the database's volume."""
     if volume_id := await _protected_volume_id(job):
         inventory = await job.tools.pools.poll(job.task.data.pool, fresh=True)
         is_seen = any(disk.disk_id == volume_id for disk in inventory.disks)

@@ -351,7 +351,7 @@ def fence_advice(name: str) -> str:
 
 
 def require_fenced(pools: Pools, host_id: str, server_ids: Iterable[str] = ()) -> None:
-    """Raises WrongState for a silent host that may still run its servers, unless one of these is on the ring."""
+    """Raise WrongState if a silent host may still run its servers, unless one of `server_ids` is on the ring."""
     if needs_fence(pools, host_id) and servers_on_ring(pools, host_id).isdisjoint(server_ids):
         raise WrongState(fence_advice(pools.host(host_id).name))
 

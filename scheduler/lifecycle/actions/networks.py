@@ -89,7 +89,9 @@ async def put_nics(tools: Tools, server_id: str, pool_id: str, remove: str = "")
 
 
 async def match_nics(tools: Tools, server_id: str, pool_id: str) -> None:
-    """Before a start on a libvirt host, which refuses a NIC on a project network that has no port.
+    """Make a halted server's NICs match its ports.
+
+    Call it before a start on a libvirt host, which refuses a NIC on a project network that has no port.
 
     NICs and ports differ after a NIC was removed on a fenced host, after a takeover from a host's last report, and after
     the database was restored.

@@ -74,7 +74,7 @@ class _Journal:
         await self.save()
 
     async def save(self) -> None:
-        """Raises LostLease."""
+        """Save the exercise's state in its task, and cancel the exercise if it was asked to stop. Raises LostLease."""
 
         def write(connection: Connection) -> bool:
             self._job.fenced(connection)

@@ -76,7 +76,7 @@ async def _claim(job: Job, size: Size) -> None:
 
 
 async def claim_size(job: Job) -> Outcome:
-    """On its host; NEXT if it has to move first."""
+    """Claim the new size on the server's host. The outcome is NEXT if the server has to move first."""
     if job.data(ResizeData).unshelves:
         return await claim_again(job)
     server, wanted = await _before_and_after(job)

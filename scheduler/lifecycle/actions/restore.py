@@ -145,7 +145,7 @@ async def exchange_server_disks(job: Job) -> Outcome:
 
 
 async def start_restored(job: Job) -> Outcome:
-    """If it ran before, or is new and not asked to stay off."""
+    """Start the restored server if it ran before, or is new and not asked to stay off."""
     return await start_again(job) if job.data(StartData).start else Outcome()
 
 

@@ -121,7 +121,7 @@ def _wished_hardware(job: Job, server: ServerRecord) -> VirtualHardware:
 
 
 async def _book_new(job: Job, server: ServerRecord, request: ServerRequest) -> None:
-    """On a host that has its image's hardware, if one has room."""
+    """Claim a host for a new server. Prefer those that have its image's hardware."""
 
     async def book(wanted: ServerRequest) -> None:
         await job.tools.database.block(lambda: job.tools.chooser.book(wanted, job.claim_key, guard=job.fenced))

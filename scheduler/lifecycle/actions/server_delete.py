@@ -52,7 +52,9 @@ async def destroy_server(job: Job) -> Outcome:
 
 
 async def _spare_detached_volumes(job: Job, hypervisors: list[Hypervisor]) -> Outcome | None:
-    """Only a volume that is seen in the VM goes with it, because the records may be older than its detachment.
+    """Record that volumes which are no longer in the VM are not deleted with the server.
+
+    Only a volume that is seen in the VM goes with it, because the records may be older than its detachment.
 
     The task records this before the VM is taken apart. None if no volume is to go with the server.
     """

@@ -64,7 +64,10 @@ async def power_server(job: Job) -> Outcome:
 
 
 async def switch(job: Job, server: ServerRecord, action: PowerAction, host: str = "") -> VmFacts:
-    """If the task has `or_hard`, a guest that does not shut down or reboot in time has its power cut."""
+    """Carry out a power action, and return the VM's facts.
+
+    If the task has `or_hard`, a guest that does not shut down or reboot in time has its power cut.
+    """
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     if job.data(StopData).or_hard and action in _HARD:
         with trio.move_on_after(GRACE_S), contextlib.suppress(WrongState):

@@ -21,7 +21,10 @@ from scheduler.tasks.tools import CAPACITY, Job, Outcome
 
 
 async def claim_again(job: Job) -> Outcome:
-    """On its host; NEXT if it has to move first. It moves once at most."""
+    """Claim the server's memory and vCPUs on its host again.
+
+    The outcome is NEXT if it has to move first. It moves once at most.
+    """
     server, volumes, group = await read_server(job)
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:

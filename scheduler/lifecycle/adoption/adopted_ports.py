@@ -33,7 +33,7 @@ from scheduler.transactions.operations import InUse, TransactionContext
 
 @dataclass
 class _Place:
-    """Where one NIC is."""
+    """The network and addresses of one NIC."""
 
     network: NetworkRecord
     addresses: list[str]
@@ -42,7 +42,11 @@ class _Place:
 def add_switched_ports(
     transaction: TransactionContext, link: PoolLink, vm: VmFacts, server: ServerRecord, task: TaskRecord
 ) -> None:
-    """In the transaction that records the server and its adoption. RequestError, InUse, AddressTaken, QuotaExceeded."""
+    """Give each of the VM's NICs on a project network a port.
+
+    Call it in the transaction that records the server and its adoption. Raises RequestError, InUse, AddressTaken,
+    QuotaExceeded.
+    """
     fabric, connection, wanted = fabric_of(link.hypervisor), transaction.connection, AdoptVmData.of(task.data)
     if not (macs := [mac for mac, network in vm.cards if fabric is not None and network == fabric.network.uuid]):
         return

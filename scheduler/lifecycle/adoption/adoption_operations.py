@@ -23,7 +23,7 @@ from scheduler.transactions.operations import NAME_CHARACTERS_MAX, InUse, Transa
 
 
 def find_vm(inventory: PoolInventory, name: str) -> VmFacts:
-    """By its uuid, the beginning of that, or its name. NoSuchRecord, AmbiguousName."""
+    """Find a VM by its uuid, the beginning of that, or its name. Raises NoSuchRecord, AmbiguousName."""
     is_prefix = len(name) >= store.PREFIX_CHARACTERS_MIN
     found = [
         vm
@@ -50,7 +50,10 @@ def adopt_vm(
     addresses: Sequence[str] = (),
     groups: Sequence[str] = (),
 ) -> tuple[ServerRecord, TaskRecord]:
-    """Without a name the server has the VM's. One of ours whose record was lost keeps its ids. InUse, NameTaken."""
+    """Record a VM as a new server, and submit the task that adopts it.
+
+    Without a name the server has the VM's. One of ours whose record was lost keeps its ids. Raises InUse, NameTaken.
+    """
     connection, disks = transaction.connection, {disk.uuid: disk for disk in inventory.disks}
     for known in store.all_of(connection, ServerRecord, vm_uuid=vm.uuid):
         raise InUse(f"VM {vm.name!r} is server {known.name} already")
@@ -119,7 +122,10 @@ def adopt_vm(
 def disown_server(
     transaction: TransactionContext, name: str, project: str, *, release_addresses: bool
 ) -> tuple[ServerRecord, TaskRecord]:
-    """With its volumes. Its guest goes on using its addresses, so freeing them has to be asked for. Busy, InUse."""
+    """Submit the task that gives up a server and its volumes.
+
+    Its guest goes on using its addresses, so freeing them has to be asked for. Raises Busy, InUse.
+    """
     server = idle_server(transaction, name, project)
     for volume in store.all_of(transaction.connection, VolumeRecord, server_id=server.id):
         transaction.not_busy("volume", volume.name, volume.id)

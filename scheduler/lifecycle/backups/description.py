@@ -79,7 +79,7 @@ class RestoredServer:
 
 
 def vm_of(server: ServerRecord, inventory: PoolInventory) -> VmFacts:
-    """Raises Gone."""
+    """Return the server's finished VM in the inventory. Raises Gone if there is none."""
     for vm in inventory.vms:
         if vm.server_id == server.id and not vm.snapshot_id and not vm.unfinished:
             return vm
@@ -96,7 +96,7 @@ def is_data_disk(server: ServerRecord, disk_id: str) -> bool:
 
 
 def describe(connection: Connection, server: ServerRecord, inventory: PoolInventory) -> dict[str, Any]:
-    """As plain values, for the manifest. Gone."""
+    """Describe a server for a backup's manifest, as plain values. Raises Gone."""
     vm = vm_of(server, inventory)
     common = {called: name for name, called in store.named(connection, PoolRecord, server.pool_id).networks.items()}
     names = {each.uuid: common.get(each.uuid) or common.get(each.name, each.name) for each in inventory.networks}
@@ -184,7 +184,10 @@ def add_server(
 
 
 def _first_boot_fields(record: FirstBootRecord) -> dict[str, Any]:
-    """Only fields that earlier releases know, because they fail on others. The password is not saved."""
+    """Return the record's fields for a manifest: only those that earlier releases know, because they fail on others.
+
+    The password is not saved.
+    """
     fields = {**asdict(record), "user_data": record.user_data.hex()}
     del fields["certificates"], fields["sealed_password"], fields["sent_user_data"]
     return fields
@@ -221,7 +224,7 @@ def _is_gone(connection: Connection, server_id: str, macs: set[str], macs_in_poo
 
 
 def macs_in_use(connection: Connection, macs_in_pools: Collection[str]) -> set[str]:
-    """Those, and the MACs of ports and of servers that are being built."""
+    """Return `macs_in_pools`, and the MACs of ports and of servers that are being built."""
     builds = store.all_of(connection, TaskRecord, state=TaskState.OPEN)
     in_use = {mac for task in builds for _, mac in BuildData.of(task.data).plain_cards or ()}
     in_use.update(macs_in_pools, (port.mac for port in store.all_of(connection, PortRecord)))
@@ -231,7 +234,10 @@ def macs_in_use(connection: Connection, macs_in_pools: Collection[str]) -> set[s
 def _add_port(
     transaction: TransactionContext, server: ServerRecord, nic: SavedNic, saved: Mapping[str, Any], *, same: bool
 ) -> str:
-    """With `same`, it gets its old MAC and addresses; returns a notice if the addresses cannot be had."""
+    """Add the port of a saved NIC. With `same`, it gets its old MAC and addresses.
+
+    Return a notice if those addresses cannot be had.
+    """
     connection, notice = transaction.connection, ""
     if same:
         try:

@@ -245,7 +245,7 @@ def _begin_volume(connection: Connection, volume: VolumeRecord, contents: Conten
 
 
 def _forget_snapshots(connection: Connection, **where: str) -> None:
-    """They were lost with their disks."""
+    """Remove the records of the matching snapshots, which were lost with their disks."""
     for snapshot in store.all_of(connection, SnapshotRecord, **where):
         store.remove(connection, SnapshotRecord, snapshot.id)
 

@@ -62,7 +62,7 @@ def scratch_id(task: TaskRecord, disk_index: int) -> str:
 
 
 def backup_store(tools: Tools) -> BackupStore:
-    """Raises SchedulerError for a controller without one."""
+    """Return the store for backups. Raises SchedulerError for a controller without one."""
     if tools.backups is None:
         raise SchedulerError("this controller has no store for backups")
     return tools.backups
@@ -78,7 +78,7 @@ def has_disks(source: Source) -> bool:
 
 
 def check_lock(lock_s: int) -> None:
-    """Raises RequestError."""
+    """Raise RequestError unless a backup can be locked for that long."""
     if not 0 <= lock_s <= LOCK_DAYS_MAX * policy.DAY_S:
         raise RequestError(f"a backup can be locked for {LOCK_DAYS_MAX} days at most")
 
@@ -94,8 +94,11 @@ def create_backup(
     id_: str = "",
     snapshot: SnapshotRecord | None = None,
 ) -> tuple[BackupRecord, TaskRecord]:
-    """Without a name it is called after its source and the time. With `snapshot`, which is one of the volume's, it has
-    that content and date. WrongStateForThis, NameTaken, RequestError."""
+    """Record a new backup of a server or volume, and submit its task.
+
+    Without a name it is called after its source and the time. With `snapshot`, which is one of the volume's, it has
+    that content and date. Raises WrongStateForThis, NameTaken, RequestError.
+    """
     kind = SourceKind.SERVER if isinstance(source, ServerRecord) else SourceKind.VOLUME
     if not has_disks(source):
         raise WrongStateForThis(f"{kind.value} {source.name} is {source.state.value}: there is nothing to back up")
@@ -172,7 +175,7 @@ def delete_backup(transaction: TransactionContext, name: str, project: str) -> t
 
 
 def mark_for_deletion(connection: Connection, backup: BackupRecord) -> bool:
-    """False if a task needs it."""
+    """Mark a backup as being deleted. Return False, and change nothing, if a task needs it."""
     store.find(connection, BackupRecord, backup.id, lock=True)
     if any(
         Uses.of(task.data).backup == backup.id for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)

@@ -42,7 +42,10 @@ TRANSFERS_MAX: Final = 4
 
 
 async def run_planner(tools: Tools, may_expire: Callable[[], bool] = lambda: True) -> None:
-    """Until cancelled. Retention waits until `may_expire`, and for a time that a majority of the machines agrees on."""
+    """Run the backup schedules until cancelled.
+
+    Retention waits until `may_expire`, and for a time that a majority of the machines agrees on.
+    """
 
     def one_round(connection: Connection) -> None:
         plan(

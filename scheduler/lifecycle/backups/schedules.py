@@ -26,7 +26,10 @@ INTERVAL_S_MAX: Final = 366 * DAY_S
 
 @dataclass(frozen=True)
 class ScheduleSettings:
-    """As `ScheduleRecord`, with names for servers and volumes. What is None keeps its value, or has the default."""
+    """The settings of a `ScheduleRecord` in a request, with names for servers and volumes.
+
+    What is None keeps its value, or has the default.
+    """
 
     servers: tuple[str, ...] | None = None
     volumes: tuple[str, ...] | None = None
@@ -45,13 +48,13 @@ class ScheduleSettings:
 def create_schedule(
     transaction: TransactionContext, name: str, project: str, wanted: ScheduleSettings, *, id_: str = ""
 ) -> ScheduleRecord:
-    """Raises RequestError, NoSuchRecord, NameTaken."""
+    """Check and record a new backup schedule. Raises RequestError, NoSuchRecord, NameTaken."""
     blank = ScheduleRecord(id_, check_name("backup schedule", name), check_name("project", project))
     return add_record(transaction, _changed(transaction.connection, blank, wanted))
 
 
 def set_schedule(transaction: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
-    """Raises RequestError, NoSuchRecord."""
+    """Change a backup schedule, and return it. Raises RequestError, NoSuchRecord."""
     schedule = _changed(
         transaction.connection,
         references.owned(transaction.connection, ScheduleRecord, name, project, lock=True),
@@ -74,7 +77,7 @@ def _changed(connection: Connection, schedule: ScheduleRecord, wanted: ScheduleS
 
 
 def check_schedule(schedule: ScheduleRecord) -> None:
-    """Raises RequestError."""
+    """Raise RequestError unless the schedule's sources, intervals, counts and lock are within their limits."""
     if not 1 <= len(schedule.servers) + len(schedule.volumes) + len(schedule.tags) <= SOURCES_MAX:
         raise RequestError(
             f"a backup schedule needs at least one server, volume or tag, and takes {SOURCES_MAX} at most"
@@ -96,7 +99,10 @@ def check_schedule(schedule: ScheduleRecord) -> None:
 
 
 def sources_of(connection: Connection, schedule: ScheduleRecord) -> list[Source]:
-    """Without the servers of database instances, which have backups of their own."""
+    """Return the servers and volumes that a schedule covers.
+
+    Tags do not match the servers of database instances, which have backups of their own.
+    """
     servers = store.all_of(connection, ServerRecord, project=schedule.project)
     tagged = {
         each.id for each in servers if set(each.tags) & set(schedule.tags) and not instance_of(connection, each.id)

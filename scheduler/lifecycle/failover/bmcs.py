@@ -33,7 +33,7 @@ def bmc_holder(connection: Connection, host: HostRecord) -> str:
 
 
 def note_power_off(connection: Connection, host: HostRecord) -> None:
-    """In the record of its machine, if it has one."""
+    """Record that the host's machine is off, if it has a machine."""
     if (holder_id := bmc_holder(connection, host)) != host.id:
         store.change(connection, MachineRecord, holder_id, power="off")
 
@@ -51,7 +51,10 @@ def other_holder(connection: Connection, holder_id: str, address: BmcAddress) ->
 def save_bmc(
     connection: Connection, secrets: PoolSecrets, holder_id: str, login: BmcLogin, after_s: float
 ) -> BmcRecord:
-    """Raises RequestError for another's BMC, which would cut the wrong power, and then confirm it."""
+    """Record a BMC and seal its password.
+
+    Raises RequestError for another's BMC, which would cut the wrong power, and then confirm it.
+    """
     if owner := other_holder(connection, holder_id, login.address):
         raise RequestError(f"{login.address} is the BMC of {store.NOUNS[type(owner)]} {owner.name}")
     store.remove(connection, BmcRecord, holder_id)

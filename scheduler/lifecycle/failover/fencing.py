@@ -47,14 +47,14 @@ log = structlog.get_logger("scheduler.fencing")
 
 
 def stored_login(connection: Connection, secrets: PoolSecrets, host: HostRecord) -> BmcLogin | None:
-    """None for a host without a BMC. Raises SecretUnreadable."""
+    """Return the login of a host's BMC, or None if it has none. Raises SecretUnreadable."""
     if (bmc := bmc_of(connection, host)) is None:
         return None
     return BmcLogin(BmcAddress.parse(bmc.url), bmc.user, secrets.open_bmc(connection, bmc.id, host.name), bmc.verify)
 
 
 def bmc_of(connection: Connection, host: HostRecord | None) -> BmcRecord | None:
-    """Its own, or that of its machine."""
+    """Return the record of the host's BMC, which is its own or its machine's; None without one."""
     return store.find(connection, BmcRecord, bmc_holder(connection, host)) if host else None
 
 

@@ -26,7 +26,10 @@ RETRY_S_MAX: Final = 600.0
 
 @dataclass(frozen=True)
 class FailoverPlan:
-    """By server id. `targets` is in the order in which the servers got their room."""
+    """Where each server of the lost hosts goes, by server id.
+
+    `targets` is in the order in which the servers got their room.
+    """
 
     targets: Mapping[str, str] = field(default_factory=dict)
     stranded: Mapping[str, str] = field(default_factory=dict)
@@ -89,7 +92,7 @@ def rank(server: ServerRecord) -> tuple[bool, int]:
 
 
 def in_order(servers: Iterable[ServerRecord]) -> list[ServerRecord]:
-    """Within one rank the largest come first, which packs best."""
+    """Sort servers into the order in which they fail over. Within one rank the largest come first, which packs best."""
     return sorted(servers, key=lambda server: (rank(server), -server.memory_mib, server.id))
 
 
@@ -99,7 +102,10 @@ def must_end_first(task: TaskRecord) -> bool:
 
 
 def due(servers: Sequence[ServerRecord], plan: FailoverPlan, busy: Mapping[str, TaskRecord]) -> list[ServerRecord]:
-    """Those whose failover begins now. `busy` has the tasks that must end first; their servers are not in the plan."""
+    """Return the servers whose failover begins now.
+
+    `busy` has the tasks that must end first; their servers are not in the plan.
+    """
     running = [server for server in servers if server.state is ServerState.ACTIVE]
     pending = {key for key, task in busy.items() if not holds.is_held(task)}
     last = min((rank(server) for server in running if server.id in pending), default=None)
@@ -110,7 +116,7 @@ def due(servers: Sequence[ServerRecord], plan: FailoverPlan, busy: Mapping[str, 
 
 
 def avoided(earlier: Iterable[TaskRecord], now_s: float) -> dict[str, set[str]]:
-    """By server: the targets that have failed too recently. `earlier` are failovers, oldest first."""
+    """Return, by server id, the target hosts that have failed too recently. `earlier` are failovers, oldest first."""
     counts, found = Counter[tuple[str, str]](), dict[str, set[str]]()
     for task in (task for task in earlier if task.state is TaskState.FAILED):
         pause_s = min(RETRY_S_MAX, RETRY_S_FIRST * 2 ** min(counts[task.subject, task.data.host], 16))

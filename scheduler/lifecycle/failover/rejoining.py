@@ -59,7 +59,7 @@ def end_failure(host_id: str, connection: Connection) -> None:
 
 
 def keep_closed(connection: Connection, host_id: str) -> bool:
-    """From now on only the operator ends the host's maintenance. Returns whether it would have ended by itself."""
+    """Leave it to the operator to end the host's maintenance. Returns whether it would have ended by itself."""
     before = store.find(connection, HostFailuresRecord, host_id)
     store.change(connection, HostFailuresRecord, host_id, rejoins=False)
     return before is not None and before.rejoins

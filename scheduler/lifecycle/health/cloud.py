@@ -159,7 +159,10 @@ def _of_servers(facts: CloudFacts, troubled: Iterable[tuple[ServerRecord, _Cause
 
 
 def _of_servers_left_off(facts: CloudFacts) -> Iterator[Concern]:
-    """Only advice, because their users have chosen this."""
+    """Report servers that are off after a failure because of `--restart never`.
+
+    It is only advice, because their users have chosen this.
+    """
     off = [
         each for each in facts.records.servers if each.restart is Restart.NEVER and each.state is ServerState.STOPPED
     ]

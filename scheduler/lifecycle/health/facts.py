@@ -107,7 +107,10 @@ class CloudFacts:
         return [server for server in plain if server.id not in backups or not backups[server.id].good_s]
 
     def names(self, servers: Iterable[ServerRecord]) -> list[str]:
-        """With the project, where several use the name; and with the database instance that a server is a part of."""
+        """Return the servers' names for a message.
+
+        A name has its project if several use it, and the database instance that its server is a part of.
+        """
         names = []
         for server in servers:
             name = displayed(server)
@@ -121,7 +124,7 @@ class CloudFacts:
         return f" of {part.owner_text}" if part else ""
 
     def host_name(self, host_id: str) -> str:
-        """Its id, if its pool no longer lists it."""
+        """Return a host's name, or its id if its pool no longer lists it."""
         return self.hosts[host_id].name if host_id in self.hosts else host_id
 
     @cached_property

@@ -21,7 +21,7 @@ RUNNING: Final = (ServerState.ACTIVE, ServerState.PAUSED, ServerState.BUILDING)
 def leaving(
     requests: Requests, servers: Collection[ServerRecord], host: HostFacts, pools: Collection[PoolInventory]
 ) -> tuple[Requests, Requests]:
-    """Those of a host's servers that must move, and those that move if they can.
+    """Return those of a host's servers that must move, and those that move if they can.
 
     A stopped server loses nothing by staying. It moves if that copies no disk, so that its owner can start it meanwhile.
     """

@@ -53,7 +53,7 @@ def unpack(block: bytes) -> Points:
 
 
 def page_range(header: bytes, key: bytes) -> tuple[int, int]:
-    """Where the page with this series starts and stops, from the block's first HEADER_BYTES_MAX bytes."""
+    """Return where the page with this series starts and stops, from the block's first HEADER_BYTES_MAX bytes."""
     ranges = _page_ranges(header)
     return ranges[key[0] * len(ranges) // PAGES_MAX]
 

@@ -42,7 +42,7 @@ class Series(Generic[L]):
 
     @property
     def times_s(self) -> range:
-        """When each slot begins."""
+        """The times at which the slots begin."""
         return range(self.start_s, self.start_s + self.step_s * len(self.loads), self.step_s)
 
 
@@ -57,7 +57,7 @@ class Totals:
     sent_bytes: float | None = None
 
     def plus(self, load: Load, span_s: float) -> Totals:
-        """After that load has lasted for so long."""
+        """Return the totals after that load has lasted for `span_s`."""
 
         def add(total: float | None, rate: float | None) -> float | None:
             return total if rate is None else (total or 0.0) + rate * span_s

@@ -102,8 +102,11 @@ def without_vm(
 
 
 def home(inventory: PoolInventory, server: ServerRecord, host_id: str) -> str:
-    """Where a server that is off would start: on that host, unless it is in another pool or the server's disk is on the own
-    storage of another host. Then on one that reaches the disk, if there is any."""
+    """Return the host where a server that is off would start.
+
+    That is `host_id`, unless it is in another pool or the server's disk is on the own storage of another host. Then on
+    one that reaches the disk, if there is any.
+    """
     lies = next((disk.sr for disk in inventory.disks if disk.disk_id == server.disk_id), "")
     sr = next((sr for sr in inventory.srs if sr.uuid == lies), None)
     reach = frozenset() if sr is None else sr.hosts

@@ -42,7 +42,10 @@ async def keep_sweeping(tools: Tools) -> None:
 
 
 async def sweep(tools: Tools) -> None:
-    """Once, in every pool that answers. A copy goes if it is needless both before and after the records are read."""
+    """Remove needless cached images once, in every pool that answers.
+
+    A copy goes if it is needless both before and after the records are read.
+    """
     for pool_id, link in list(tools.pools.links.items()):
         before = () if link.inventory is None or link.problem else link.inventory.disks
         if not any(cached_image(disk.disk_id) for disk in before):

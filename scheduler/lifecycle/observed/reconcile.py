@@ -87,7 +87,7 @@ class Difference:
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """By which it is known again the next time."""
+        """What identifies this difference from one comparison to the next."""
         return (self.kind.value, self.subject, self.pool)
 
 
@@ -220,8 +220,11 @@ def _vms(state: CloudState) -> Iterable[Difference]:
 
 
 def _twins(server: ServerRecord, places: list[tuple[str, PoolInventory, VmFacts]]) -> Difference:
-    """Of a halted VM beside another one the halted one goes; of two that run an operator must say which. One that is in two
-    pools at once is on its way between them, and another tool moves it."""
+    """Describe a server that has several VMs, and choose the remedy.
+
+    A halted VM beside another one is removed. Of two that run, an operator must say which. One that is in two pools at
+    once is on its way between them, and another tool moves it.
+    """
     where = ", ".join(f"{vm.uuid} ({vm.power.value}) in {inventory.name}" for _, inventory, vm in places)
     text = f"server {server.name} has {len(places)} VMs: {where}"
     if len({vm.uuid for _, _, vm in places}) < len(places):

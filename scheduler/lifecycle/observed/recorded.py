@@ -74,7 +74,7 @@ class RecordReader:
         self._snapshots = _SortedTable(TableCache(SnapshotRecord))
 
     def read(self, connection: Connection) -> Records:
-        """Its transaction must write nothing."""
+        """Read all the records. The transaction must write nothing."""
         servers, volumes = self._servers.read(connection), self._volumes.read(connection)
         return Records(servers, volumes, self._snapshots.read(connection), *_hosts_and_busy(connection))
 

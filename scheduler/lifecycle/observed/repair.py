@@ -137,7 +137,7 @@ async def compare(tools: Tools, *, pause_s: float = PAUSE_S) -> list[Difference]
 
 
 async def compare_all(tools: Tools, *, pause_s: float = PAUSE_S) -> tuple[list[Difference], CloudState]:
-    """Like `compare`, with the state that was taken last."""
+    """Return the differences that two looks agree on, like `compare`, and the state that was taken last."""
     state = await read_state(tools)
     first = {difference.key for difference in differences(state)}
     if not first:

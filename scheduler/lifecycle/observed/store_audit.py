@@ -34,7 +34,7 @@ MISSING: Final = "its data is not in the object store"
 @runtime_checkable
 class SearchableImages(Protocol):
     async def has(self, object_name: str) -> bool:
-        """Raises ImageUnreadable while no majority answers."""
+        """Return whether the store has that object. Raises ImageUnreadable while no majority answers."""
         ...
 
 

@@ -31,7 +31,10 @@ def stalls_in(
     returning: Collection[str],
     up_for_s: Mapping[str, float],
 ) -> dict[str, Stall]:
-    """By server id. `returning` are off and are to start again. `up_for_s` has the hosts that have just booted."""
+    """Return why each waiting server waits, by server id.
+
+    `returning` are off and are to start again. `up_for_s` has the hosts that have just booted.
+    """
     away = {host.uuid for host in inventory.hosts if not host.live}
     found, first = {}, math.inf
     vms = [(servers[vm.server_id], vm) for vm in inventory.vms if vm.home and vm.server_id in servers]

@@ -24,7 +24,10 @@ DEFAULT_FLAVORS: Final = (
 
 
 def add_to_new_cloud(connection: Connection) -> None:
-    """Unless the cloud has a pool or a flavor: add them, prefer the ring as storage, and restrict the nodes' ports."""
+    """Set up a new cloud: add the default flavors, prefer the ring as storage, and restrict the nodes' ports.
+
+    It does nothing if the cloud has a pool or a flavor.
+    """
     store.lock_name(connection, "default flavors")
     if not store.count_of(connection, PoolRecord) and not store.count_of(connection, FlavorRecord):
         for flavor in DEFAULT_FLAVORS:

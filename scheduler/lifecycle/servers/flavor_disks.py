@@ -27,7 +27,7 @@ from scheduler.tasks.tools import Job
 
 
 def specs(server: ServerRecord, srs: Mapping[str, str]) -> tuple[DiskSpec, ...]:
-    """For a build; `srs` says by disk id where each is claimed."""
+    """Return the specifications of the flavor's disks for a build. `srs` says by disk id where each is claimed."""
     return tuple(_spec(server, kind, srs[kind.of(server.disk_id)]) for kind in server.flavor_disks)
 
 

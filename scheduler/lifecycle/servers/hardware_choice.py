@@ -21,7 +21,10 @@ from scheduler.tasks.tools import Tools
 
 
 def combined(chosen: VirtualHardware, image: VirtualHardware, firmware: Firmware, host: HostFacts) -> VirtualHardware:
-    """Where the image's wishes conflict, it loses its machine type first, and then gets SATA, which every guest drives."""
+    """Return the chosen hardware, filled in with what the image wishes and the host can provide.
+
+    Where the image's wishes conflict, it loses its machine type first, and then gets SATA, which every guest drives.
+    """
     if not host.machine_types or (image.is_usual and chosen.bus != "scsi"):
         return chosen
     if host.cpu is None:

@@ -53,7 +53,7 @@ def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
 
 
 def check_tags(tags: Iterable[str]) -> None:
-    """Raises RequestError."""
+    """Raise RequestError if a tag is malformed."""
     for tag in tags:
         if not 0 < len(tag) <= TAG_CHARACTERS_MAX or not tag.isprintable() or tag != tag.strip() or {*tag} & {*",/"}:
             raise RequestError(
@@ -80,7 +80,7 @@ def _merged(present: Mapping[str, str], change: Labels) -> dict[str, str]:
 
 
 def check_description(text: str) -> str:
-    """It may have several lines. Raises RequestError."""
+    """Check a description, and return it. It may have several lines. Raises RequestError."""
     if len(text) > DESCRIPTION_CHARACTERS_MAX or not "".join(text.split()).isprintable():
         raise RequestError(f"a description has at most {DESCRIPTION_CHARACTERS_MAX} characters, all printable")
     return text

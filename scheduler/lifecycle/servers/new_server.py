@@ -45,7 +45,7 @@ def is_root_device(name: str) -> bool:
 
 
 class DefaultNetwork(StrEnum):
-    """Where a server that names no network gets its NIC. A member's server never gets one on a pool's own network."""
+    """The network of a server that names none. A member's server never gets one on a pool's own network."""
 
     POOL = "pool"
     """The pool's first network; for a member, as `PROJECT`."""

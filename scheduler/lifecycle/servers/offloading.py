@@ -43,7 +43,7 @@ async def claim_host(
 
 
 async def check_quota(tools: Tools, server: ServerRecord) -> None:
-    """Raises the QuotaExceeded that `claim_host` would raise now. It reserves nothing."""
+    """Raise the QuotaExceeded that `claim_host` would raise now. It reserves nothing."""
     quota, usage = await tools.database.block(partial(tools.claims.quota, server.project))
     memory_mib = memory_claim_mib(server.memory_mib, server.vcpus)
     after = replace(usage, vcpus=usage.vcpus + server.vcpus, memory_mib=usage.memory_mib + memory_mib)

@@ -43,7 +43,10 @@ def has_local_disk(inventory: PoolInventory, server_id: str) -> bool:
 
 
 def recovery_of(connection: Connection, pools: Pools, server: ServerRecord) -> Recovery | None:
-    """None unless the server's host is dead and has a disk of it. A host that is only silent may still run it."""
+    """Return the backup to offer for a server, or None unless its host is dead and has a disk of it.
+
+    A host that is only silent may still run it.
+    """
     link = pools.links.get(server.pool_id)
     if link is None or link.inventory is None:
         return None

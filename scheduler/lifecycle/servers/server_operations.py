@@ -106,7 +106,7 @@ def submit_unshelve(transaction: TransactionContext, server: ServerRecord, zone:
 def set_server(
     transaction: TransactionContext, name: str, project: str, restart: str, start_order: int | None
 ) -> ServerRecord:
-    """When it is started without being asked to, and in which order; what is empty or None stays. RequestError."""
+    """Set a server's restart policy and start order; what is empty or None stays. Raises RequestError."""
     server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
     transaction.not_locked(server)
     changes: dict[str, Any] = {}
@@ -151,7 +151,8 @@ def migrate_server(
     storage: str = "",
     only_volume: str = "",
 ) -> tuple[ServerRecord, TaskRecord]:
-    """To one of these hosts (ids), into this zone, or anywhere else than it is. `storage` converts its disks."""
+    """Submit a migration to one of these hosts (ids), into this zone, or to any other host. `storage` converts its disks.
+    """
     server = idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     if server.host_id in to_hosts and len(to_hosts) == 1:
         hint = "; its disks are converted while it moves to another one" if storage else ""

@@ -21,7 +21,7 @@ from scheduler.tasks.task_data.storage import VolumeDeleteData
 
 
 def unfinished(volumes: Iterable[VolumeRecord]) -> list[VolumeRecord]:
-    """Those of a server's volumes that its build creates."""
+    """Return those of a server's volumes that its build creates."""
     return [volume for volume in volumes if volume.state is VolumeState.CREATING]
 
 

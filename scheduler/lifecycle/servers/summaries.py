@@ -151,7 +151,7 @@ class Summaries:
     def read(
         self, connection: Connection, pools: Sequence[PoolInventory], project: str, server_id: str
     ) -> list[ServerSummary]:
-        """Newest first, without routers. An empty `project` or `server_id` means any."""
+        """Return the summaries of servers, newest first, without routers. An empty `project` or `server_id` means any."""
         seen = _Seen.of(pools)
         found = _one(connection, seen, project, server_id) if server_id else self._list(connection, seen, project)
         return list(found.servers)
@@ -196,7 +196,8 @@ def _one(connection: Connection, seen: _Seen, project: str, server_id: str) -> L
 
 
 def _with_record(known: ServerSummary, record: ServerRecord) -> ServerSummary:
-    """As `dataclasses.replace`, but it keeps `rendered` and skips the slow `__init__`."""
+    """Copy a summary with another record. Unlike `dataclasses.replace`, it keeps `rendered` and skips the slow `__init__`.
+    """
     summary, values = object.__new__(ServerSummary), known.__dict__.copy()
     values["record"] = record
     object.__setattr__(summary, "__dict__", values)
@@ -234,13 +235,13 @@ def _summary(record: ServerRecord, rows: SummaryRows, seen: _Seen) -> ServerSumm
 
 
 def _flavor_id_by_name(record: ServerRecord, rows: SummaryRows) -> str:
-    """For a server of an earlier release. A flavor of other sizes is a newer one."""
+    """Find the flavor's id by its name, for a server of an earlier release. A flavor of other sizes is a newer one."""
     found = rows.shared.flavor_ids[record.flavor]
     return found[0] if found and tuple(found[1:]) == (record.memory_mib, record.vcpus) else ""
 
 
 def _allocated(nics: Sequence[Row]) -> tuple[ServerAddress, ...]:
-    """By NIC: IPv4, IPv6, floating."""
+    """Return the addresses in these rows, sorted by NIC and then as IPv4, IPv6, floating."""
     found = {
         (position, is_floating, ":" in address, network, mac, address)
         for _, position, network, mac, fixed, floating, _ in nics

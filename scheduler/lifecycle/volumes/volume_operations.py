@@ -194,7 +194,7 @@ def create_volume(
 
 
 def _usual_zone(transaction: TransactionContext, project: str, parent: VolumeRecord | None) -> str:
-    """That of the volume that is copied, or else of the project's oldest one; empty without any."""
+    """Return the zone of the volume that is copied, or else of the project's oldest one; empty without any."""
     if parent is None:
         placed = select(VOLUMES).where(VOLUMES.c.project == project, VOLUMES.c.sr_id != "")
         row = transaction.connection.execute(placed.order_by(VOLUMES.c.created_s).limit(1)).first()
@@ -286,7 +286,10 @@ def attach_volume(
     tag: str = "",
     device_alias: str = "",
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """Into a server that runs or is stopped. From one of `srs` that the host does not reach, it moves first."""
+    """Submit the attachment of a volume to a server that runs or is stopped.
+
+    If it is on one of `srs` that the host does not reach, it moves first.
+    """
     server = idle_server(transaction, server_name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     volume = idle_volume(transaction, name, project, VolumeState.AVAILABLE, for_server=server.id)
     if any(sr.sr_id == volume.sr_id and server.host_id not in sr.host_ids for sr in srs):
@@ -551,7 +554,9 @@ def register_image(
 
 
 def remove_image(transaction: TransactionContext, name: str) -> ImageRecord:
-    """Its record; the object is the caller's to remove. InUse while a server is being built from it.
+    """Remove an image's record, and return it. The caller removes its object.
+
+    Raises InUse while a server is being built from it.
 
     A task that is saving it stops (`scheduler.lifecycle.images.saved_images`).
     """

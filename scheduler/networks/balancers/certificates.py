@@ -133,7 +133,10 @@ def _decoded(body: str) -> bytes:
 
 
 def _certificates_in(der: bytes, *, is_whole: bool) -> str:
-    """As PEM; empty if it is neither a certificate nor PKCS#7, which Windows labels as a certificate too."""
+    """Convert DER to PEM certificates.
+
+    The result is empty if it is neither a certificate nor PKCS#7, which Windows labels as a certificate too.
+    """
     from cryptography import x509
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
@@ -151,7 +154,7 @@ def _certificates_in(der: bytes, *, is_whole: bool) -> str:
 
 
 def _key_in(der: bytes) -> str:
-    """As PEM; empty if it is no private key."""
+    """Convert DER to a PEM private key. The result is empty if it is no private key."""
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives import serialization
 

@@ -38,7 +38,7 @@ class Configuration:
 
     @classmethod
     def of(cls, record: BalancerRecord, parts: Iterable[Part]) -> Configuration:
-        """From parts of all kinds, in any order."""
+        """Build the configuration from parts of all kinds, in any order."""
         ordered = sorted(parts, key=lambda part: (getattr(part, "port", 0), part.created_s, part.id))
         return cls(
             record,
@@ -73,7 +73,7 @@ class Configuration:
         return next((each for each in self.monitors if each.pool_id == pool_id), None)
 
     def in_service(self) -> Configuration:
-        """Without what is disabled, and without what only a disabled part would use."""
+        """Return the configuration without what is disabled, and without what only a disabled part would use."""
         listeners = [each for each in self.listeners if each.enabled and self.record.enabled]
         used = {each.pool_id for each in listeners} & {each.id for each in self.pools if each.enabled}
         return Configuration(
@@ -102,7 +102,10 @@ def read_configurations(connection: Connection, **where: str) -> list[Configurat
 
 
 def reserved_addresses(connection: Connection, network_id: str) -> frozenset[str]:
-    """Where hosts serve DHCP, DNS and metadata on a network. A load balancer must not relay anybody there."""
+    """Return the addresses at which hosts serve DHCP, DNS and metadata on a network.
+
+    A load balancer must not relay anybody there.
+    """
     subnets = store.all_of(connection, SubnetRecord, network_id=network_id)
     served = (
         each.address for subnet in subnets for each in store.all_of(connection, AddressRecord, owner_id=subnet.id)

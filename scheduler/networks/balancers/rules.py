@@ -71,7 +71,7 @@ def check_counts(listener_count: int, pool_count: int, member_count: int, certif
 
 
 def check(configuration: Configuration) -> None:
-    """Raises RequestError, Duplicate."""
+    """Check a load balancer's whole configuration. Raises RequestError, Duplicate."""
     certificate_count = sum(len(each.certificates) for each in configuration.listeners)
     check_counts(len(configuration.listeners), len(configuration.pools), len(configuration.members), certificate_count)
     try:

@@ -37,7 +37,10 @@ class Operating(Enum):
 
 
 def operating_states(configuration: Configuration, checked: Mapping[str, bool] | None) -> dict[str, Operating]:
-    """By the id of the load balancer and of each part. `checked` says which members are up; None if no host runs it."""
+    """Return the operating status of the load balancer and of each part, by id.
+
+    `checked` says which members are up; None if no host runs it.
+    """
     record = configuration.record
     states = dict.fromkeys((record.id, *(part.id for part in configuration.parts)), Operating.OFFLINE)
     if checked is None or not record.enabled:

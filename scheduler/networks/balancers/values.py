@@ -30,7 +30,7 @@ def routes_of(subnet: SubnetRecord) -> tuple[plan.Route, ...]:
 
 
 def listener_of(listener: ListenerRecord, certificates: tuple[str, ...] = ()) -> plan.Listener:
-    """Raises ValueError."""
+    """Convert a listener's record to its value in the plan. Raises ValueError."""
     return plan.Listener(
         listener.id,
         _choice(listener.protocol),

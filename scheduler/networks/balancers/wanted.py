@@ -73,7 +73,7 @@ class NewMember:
 
     @classmethod
     def parse(cls, text: str, settings: MemberSettings = MemberSettings()) -> NewMember:
-        """From `web1`, `web1:8080`, `10.0.0.5:8080`, `fd00::5` or `[fd00::5]:8080`. RequestError."""
+        """Parse `web1`, `web1:8080`, `10.0.0.5:8080`, `fd00::5` or `[fd00::5]:8080`. Raises RequestError."""
         text = text.strip()
         host, port = text, ""
         if text.count(":") == 1 or "]:" in text:
@@ -134,7 +134,10 @@ class NewListener:
 
 @dataclass(frozen=True, slots=True)
 class Vip:
-    """Where a load balancer listens: on a subnet, on a network (IPv4 first), or on a port that exists. `address` chooses."""
+    """The place where a load balancer listens: a subnet, a network (IPv4 first), or a port that exists.
+
+    `address` chooses the address there.
+    """
 
     subnet: str = ""
     network: str = ""

@@ -15,7 +15,7 @@ from scheduler.records.network.networks import NetworkRecord, PortRecord
 
 
 def switch_network(connection: Connection, network: NetworkRecord, up: bool | None) -> NetworkRecord:
-    """None leaves it as it is. RequestError."""
+    """Switch a network on or off; None leaves it as it is. Raises RequestError."""
     if up is False:
         if not network.vni and not pool_kinds(connection).is_libvirt_only:
             raise RequestError(f"XCP-ng pools cannot keep network {network.name} down (admin_state_up); use an overlay")
@@ -24,7 +24,7 @@ def switch_network(connection: Connection, network: NetworkRecord, up: bool | No
 
 
 def switch_port(connection: Connection, port: PortRecord, network: NetworkRecord, up: bool | None) -> PortRecord:
-    """None leaves it as it is. The caller checks XCP-ng's limits. RequestError."""
+    """Switch a port on or off; None leaves it as it is. The caller checks XCP-ng's limits. Raises RequestError."""
     if up is False:
         _require_switched(connection, network)
     return changed(connection, port, up=up)

@@ -91,7 +91,9 @@ class Editor:
             host_limits.check_parts(self._connection, self._record.project)
 
     def find(self, kind: type[P], name: str, pool_id: str = "") -> P:
-        """By id, by name, by a listener's port or a member's address, or by the beginning of the id; in this order."""
+        """Find a part by id, by name, by a listener's port or a member's address, or by the beginning of the id; in
+        this order.
+        """
         parts = self._all(kind, pool_id)
         for found in (
             [each for each in parts if each.id == name],
@@ -107,7 +109,7 @@ class Editor:
         raise store.NoSuchRecord(f"load balancer {self._record.name} has no {store.NOUNS[kind]} {short(name)!r}")
 
     def pool(self, name: str) -> MemberPoolRecord:
-        """As `find`, or by a listener that uses it. An empty name is the only pool."""
+        """Find a pool as `find` does, or by a listener that uses it. An empty name is the only pool."""
         pools = self._all(MemberPoolRecord)
         if not name and len(pools) != 1:
             raise RequestError(f"load balancer {self._record.name} has {len(pools)} pools; name a pool or its listener")
@@ -119,7 +121,7 @@ class Editor:
         return self.find(MemberPoolRecord, self.find(ListenerRecord, name).pool_id)
 
     def member(self, name: str, pool: str) -> MemberRecord:
-        """In that pool, or in any if it is empty."""
+        """Find a member in that pool, or in any if `pool` is empty."""
         return self.find(MemberRecord, name, pool and self.pool(pool).id)
 
     def monitor(self, pool: MemberPoolRecord) -> MonitorRecord:
@@ -196,7 +198,7 @@ class Editor:
     # ------------------------------------------------------------------------------------------------ pools and monitors
 
     def add_pool(self, wanted: NewPool, listener: ListenerRecord | None = None, *, id_: str = "") -> str:
-        """With its members and monitor. Duplicate if the listener has a pool."""
+        """Add a pool with its members and monitor, and return its id. Raises Duplicate if the listener has a pool."""
         if listener is not None and listener.pool_id:
             raise rules.Duplicate(f"the listener on port {listener.port} has a pool already")
         protocol = wanted.protocol or rules.POOL_PROTOCOLS["TCP" if listener is None else listener.protocol][0]
@@ -281,7 +283,7 @@ class Editor:
         return rules.member_address(text, self._record, self._subnet, self._reserved)
 
     def _server(self, name: str) -> tuple[str, str]:
-        """Its name, and its address that is nearest to the load balancer."""
+        """Return a server's name, and its address that is nearest to the load balancer."""
         server = references.owned(self._connection, ServerRecord, name, self._record.project)
         version = parse_address(self._record.address).version
         own = [

@@ -92,7 +92,7 @@ def _allocate(
 
 
 def update(transaction: TransactionContext, record: BalancerRecord, settings: Settings) -> BalancerRecord:
-    """Raises RequestError."""
+    """Store a load balancer's new settings, and return its record. Raises RequestError."""
     record = replace(with_settings(record, replace(settings, new_name=None)), updated_s=transaction.now_s)
     if settings.new_name is not None:
         names = names_for(transaction.connection, BalancerRecord, record.id, settings.new_name, project=record.project)

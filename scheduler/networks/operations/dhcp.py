@@ -79,7 +79,7 @@ def _lack_of_address(network: NetworkRecord, subnet: SubnetRecord) -> str:
 
 
 def check_ipv6_modes(block: Block, address_mode: str, ra_mode: str) -> None:
-    """Raises RequestError."""
+    """Raise RequestError unless the IPv6 modes are known, agree with each other, and suit the block."""
     modes = {address_mode, ra_mode} - {""}
     if unknown := modes.difference(IPV6_MODES):
         raise RequestError(f"{short(min(unknown))!r} is not an IPv6 mode; there are {', '.join(IPV6_MODES)}")
@@ -94,7 +94,10 @@ def check_ipv6_modes(block: Block, address_mode: str, ra_mode: str) -> None:
 def checked_routes(
     block: Block, routes: Sequence[tuple[str, str]], *, any_next_hop: bool = False
 ) -> tuple[tuple[str, str], ...]:
-    """In their canonical text. With `any_next_hop`, a next hop may be outside the block, as in Neutron. RequestError."""
+    """Check a subnet's routes, and return them in their canonical text.
+
+    With `any_next_hop`, a next hop may be outside the block, as in Neutron. Raises RequestError.
+    """
     if len(routes) > ROUTES_MAX:
         raise RequestError(f"a subnet has at most {ROUTES_MAX} routes")
     found: dict[str, str] = {}

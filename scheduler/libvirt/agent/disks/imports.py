@@ -103,7 +103,10 @@ async def _fill(host: Host, vm: Vm, call: ImportDisks, feed: Feed) -> worker.Res
 
 @asynccontextmanager
 async def _writable(host: Host, disk: Disk, *contexts: str) -> AsyncIterator[tuple[int, NbdClient]]:
-    """With its socket. It sends no disconnect request, which could land inside a write that the worker had begun."""
+    """Open the disk for writing over NBD, and yield the socket's descriptor and the client.
+
+    It sends no disconnect request, which could land inside a write that the worker had begun.
+    """
     async with _image(host.storage(disk.sr), disk) as image, qemu.served(image, writable=True) as stream:
         client = NbdClient(stream, f"disk {disk.name}")
         await client.handshake("", None, contexts)

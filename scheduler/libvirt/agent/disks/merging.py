@@ -140,7 +140,7 @@ async def merge(host: Host, storage: Directory, disk_id: str) -> bool:
 
 
 async def _give_way(storage: Directory, disk_id: str, locks: list[trio.Lock]) -> None:
-    """To other calls on this host, and to another host that takes the disk."""
+    """Wait until another call on this host needs the disk, or another host takes it. Then raise TryAgain."""
     is_free = storage.shared and (before := await storage.find(disk_id)) is not None and not before.holder
     while not any(lock.statistics().tasks_waiting for lock in locks):
         if is_free and ((now := await storage.find(disk_id)) is None or now.holder):

@@ -172,7 +172,7 @@ async def grow_disk(host: Host, call: GrowDisk, channel: Channel) -> Disk:
 
 
 def require_unread(host: Host, sr: str, disk_id: str) -> None:
-    """Raises TryAgain while an export or a copy reads the disk."""
+    """Raise TryAgain while an export or a copy reads the disk."""
     if host.readers[sr, disk_id]:
         raise TryAgain(f"host {host.name} is still reading disk {disk_id}")
 

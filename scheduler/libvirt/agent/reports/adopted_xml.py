@@ -51,7 +51,7 @@ _OF_THE_HOST: Final = (
 
 
 def disks_of(domain: Element) -> list[Element]:
-    """Without CD drives; the one that it boots from comes first."""
+    """Return the domain's disk elements, without CD drives. The one that it boots from comes first."""
     disks = [disk for disk in domain.iterfind("devices/disk") if disk.get("device", "disk") == "disk"]
     return sorted(disks, key=lambda disk: float(attribute(disk, "boot", "order") or math.inf))
 
@@ -75,7 +75,7 @@ def _is_own(extension: Element) -> bool:
 
 
 def check(domain: Element) -> None:
-    """Raises Refused for hardware that is tied to its host, or that Ringstead could not keep."""
+    """Raise Refused if the domain has hardware that is tied to its host, or that Ringstead could not keep."""
     name = domain.findtext("name")
     if domain.get("type") not in ("kvm", "qemu") or attribute(domain, "os/type", "arch") != "x86_64":
         raise Refused(f"domain {name!r} cannot be adopted: only x86-64 guests of QEMU or KVM can")
@@ -137,7 +137,7 @@ def kept(domain: Element, disk_ids: Sequence[str]) -> str:
 
 
 def description(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
-    """As `domain_xml`, with the hardware that the VM had if it was adopted."""
+    """Return the domain's XML like `domain_xml`, with the hardware that the VM had if it was adopted."""
     usual_xml = domain_xml(vm, platform, media)
     if not vm.adopted:
         return usual_xml
@@ -168,7 +168,10 @@ def description(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
 
 
 def _disk(disk: Element, old: Element) -> Element:
-    """On its old bus and address. A virtio disk without a serial number gets ours."""
+    """Give our element of a disk the bus and address that it had before adoption, and return it.
+
+    A virtio disk without a serial number gets ours.
+    """
     name, is_virtio = attribute(disk, "target", "dev"), attribute(old, "target", "bus") == "virtio"
     replaced = {child.tag for child in old} | (set() if is_virtio else {"serial"})
     disk[:] = [*(child for child in disk if child.tag not in replaced), *old]

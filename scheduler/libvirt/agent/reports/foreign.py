@@ -64,7 +64,7 @@ def source_of(disk: Element) -> str:
 
 
 def read_devices(connection: Any, domain: Any, root: Element) -> Devices:
-    """Blocks. Raises libvirt's errors."""
+    """Return a foreign domain's disks, NICs and name. Blocks. Raises libvirt's errors."""
     networks, disks = {}, []
     for name in {source.attrib["network"] for source in root.iterfind("devices/interface/source[@network]")}:
         with suppress(libvirt.libvirtError):
@@ -91,7 +91,7 @@ def read_all(connection: Any, uuids: Iterable[str]) -> dict[str, Devices]:
 
 
 async def by_source(host: Host, disks: Iterable[Disk]) -> dict[str, Disk]:
-    """These recorded disks, by what a domain opens for them. Raises HypervisorError, OSError."""
+    """Return these recorded disks, keyed by the source that a domain opens for each. Raises HypervisorError, OSError."""
     elements = [(await host.storage(disk.sr).element(disk), disk) for disk in disks if not disk.snapshot_of]
     return await trio.to_thread.run_sync(lambda: {source_of(element): disk for element, disk in elements})
 

@@ -64,7 +64,10 @@ def _read_xen(host: Host, connection: Any) -> Reading:
 
 
 def domain_counters(run: str, stats: Mapping[str, Any], now_s: float) -> Counters:
-    """From one record of `getAllDomainStats`. libvirt counts a NIC's traffic as the guest sees it."""
+    """Return a domain's counters from its record of `getAllDomainStats`.
+
+    libvirt counts a NIC's traffic as the guest sees it.
+    """
 
     def by_device(group: str, field: str) -> dict[str, float]:
         prefixes = (f"{group}.{index}" for index in range(stats.get(f"{group}.count", 0)))
@@ -94,7 +97,10 @@ def _used_bytes(stats: Mapping[str, int], now_s: float) -> int | None:
 
 
 def machine_counters(run: str, root: Path) -> Counters:
-    """From /proc and /sys below `root`. Only hardware counts: partitions, bridges and bonds would repeat its traffic."""
+    """Read the host's counters from /proc and /sys below `root`.
+
+    Only hardware counts: partitions, bridges and bonds would repeat its traffic.
+    """
     ticks = [int(word) for word in (root / "proc/stat").read_text().partition("\n")[0].split()[1:]]
     user, nice, system, _idle, _iowait, irq, softirq = ticks[:7]  # `user` includes the time of guests
     memory_kib = {words[0]: int(words[1]) for words in _rows(root / "proc/meminfo")}

@@ -56,7 +56,7 @@ async def _recorded(host: Host) -> list[Disk]:
 
 
 async def _file(host: Host, source: str) -> _Found:
-    """Raises Refused unless that file can be linked."""
+    """Describe a foreign disk's file for adoption. Raises Refused unless that file can be linked."""
     (directory, name), path = foreign.place_of(host, source), Path(source)
     size_bytes = await trio.to_thread.run_sync(links.size_of, path)
     for each in list(host.storages.values()):
@@ -76,7 +76,7 @@ async def _of_domain(host: Host, element: Element, recorded: Mapping[str, Disk])
 
 
 async def _require_free(host: Host, found: _Found, owner: str, disk_id: str, takers: Collection[str] = ()) -> None:
-    """Raises Refused unless the disk can have that id. `takers` may have it attached."""
+    """Raise Refused unless the disk can be adopted with that id. `takers` may have it attached."""
     disk = found.disk
     if disk.owner and ((disk.owner, disk.disk_id) != (owner, disk_id) or disk.attached_to not in ("", *takers)):
         raise Refused(f"disk {disk.name!r} is already in use by Ringstead")
@@ -88,7 +88,7 @@ async def _require_free(host: Host, found: _Found, owner: str, disk_id: str, tak
 
 
 async def _take(host: Host, found: _Found, owner: str, disk_id: str, attached_to: str, server_id: str = "") -> None:
-    """Must be called after `_require_free`."""
+    """Record a found disk as `owner`'s, with that id. Call `_require_free` first."""
 
     def taken(disk: Disk) -> Disk:
         host.require_holder(disk)
@@ -171,7 +171,7 @@ async def adopt_vm(host: Host, call: AdoptVm, channel: Channel) -> None:
 
 
 async def _take_disks(host: Host, call: AdoptVm, disks: list[_Found]) -> list[str]:
-    """Their ids. A disk that the call does not name must be ours already."""
+    """Adopt all disks of a VM, and return their ids. A disk that the call does not name must be ours already."""
     wanted = call.adoption
     ids = {each.disk.uuid: each.disk.disk_id for each in disks if each.disk.owner == call.owner}
     ids |= {**wanted.disks, **wanted.volumes}
@@ -191,7 +191,10 @@ async def _take_disks(host: Host, call: AdoptVm, disks: list[_Found]) -> list[st
 
 
 def _read_domain(connection: Any, domain: Domain) -> tuple[Element, foreign.Devices, bool, bytes]:
-    """Its description, its devices, whether it runs, and its UEFI variables. Blocks. Raises Refused."""
+    """Check that a domain can be adopted.
+
+    Return its description, its devices, whether it runs, and its UEFI variables. Blocks. Raises Refused.
+    """
     live, root = (fromstring(domain.XMLDesc(flags)) for flags in (0, libvirt.VIR_DOMAIN_XML_INACTIVE))
     name = domain.name()
     for each in (live, root):

@@ -43,7 +43,7 @@ def free_position(vm: Vm) -> int:
 
 
 def with_slot(vm: Vm, slot: Slot) -> Vm:
-    """With that disk in that place, and nowhere else."""
+    """Return the VM's record with that disk in that slot, and in no other."""
     slots = (*vm.without({slot.disk_id}).slots, slot)
     return replace(vm, slots=tuple(sorted(slots, key=lambda each: each.position)))
 
@@ -146,7 +146,7 @@ async def set_limits(host: Host, call: SetLimits, channel: Channel) -> None:
 
 
 async def release_leftovers(host: Host) -> None:
-    """After a start of the agent: release volumes that a crash has left taken, although their VM's record lacks them."""
+    """Release volumes that a crash has left taken, although their VM's record lacks them. Call it when the agent starts."""
     for storage in list(host.storages.values()):
         for disk in (await storage.report()).disks:
             if disk.holder == host.uuid and not disk.server_id:

@@ -71,7 +71,10 @@ async def destroy_vm(host: Host, call: DestroyVm, channel: Channel) -> None:
 
 
 async def _end_move(host: Host, vm: Vm) -> Vm | None:
-    """Only the move's record says which copies of the server's volumes are to go. Returns what is left of the VM."""
+    """End the unfinished move of a VM that is being deleted, and return what is left of the VM.
+
+    Only the move's record says which copies of the server's volumes are to go.
+    """
     assert vm.move is not None
     with suppress(Unreachable):  # the other host may be dead for good
         if vm.move.target == host.uuid:
@@ -82,7 +85,10 @@ async def _end_move(host: Host, vm: Vm) -> Vm | None:
 
 
 async def _cut_unrecorded(host: Host, server_id: str) -> None:
-    """After the host's folder was restored, a guest may run without a record. It must not keep released volumes open."""
+    """Destroy a server's domain that has no record.
+
+    After the host's folder was restored, a guest may run without a record. It must not keep released volumes open.
+    """
     with suppress(Gone):
         domain = await host.libvirt.call(host.libvirt.connection.lookupByName, NAME_PREFIX + server_id)
         if not await host.libvirt.call(domain.isPersistent):  # a disowned one is not ours

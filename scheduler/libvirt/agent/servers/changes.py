@@ -43,7 +43,7 @@ async def resize(host: Host, call: Resize, channel: Channel) -> None:
 
 
 async def require_firmware(host: Host, firmware: Firmware) -> None:
-    """Raises NextHost."""
+    """Raise NextHost unless this host can provide the firmware."""
     if firmware in (Firmware.BIOS, Firmware.DEFAULT):
         return
     if (await host.machine()).is_xen:

@@ -74,7 +74,10 @@ def _terminal_of(domain: Domain) -> tuple[str | None, str | None]:
 
 
 def _open_terminal(domain: Domain) -> int:
-    """Blocks. A terminal's name is used again, so the domain must still have it once it is open."""
+    """Open the domain's serial terminal in raw mode, and return its descriptor.
+
+    Blocks. A terminal's name is used again, so the domain must still have it once it is open.
+    """
     before = _terminal_of(domain)
     if (path := before[1]) is None:
         raise Refused("the server was started without a serial console; it gets one when it is stopped and started")

@@ -54,7 +54,7 @@ def neighbours(table: str, vm: Vm) -> list[tuple[str, str]]:
 
 
 def usable(vm: Vm, claimed: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
-    """Those of these MACs and texts that are addresses of the VM's NICs, each once."""
+    """Return those claimed pairs of a MAC and a text that are addresses of the VM's NICs, each once."""
     found: dict[str, dict[str, None]] = {nic.mac: {} for nic in vm.nics}
     for mac, text in claimed:
         with suppress(ValueError, KeyError):
@@ -71,7 +71,10 @@ def has_agent(domain: Domain) -> bool:
 
 
 def _ask_agent(domain: Domain, vm: Vm) -> Guest:
-    """Blocks, for as long as the guest likes up to the time limit. An old agent lacks some commands."""
+    """Ask the guest agent for the guest's addresses and operating system.
+
+    It blocks for as long as the guest likes, up to the time limit. An old agent lacks some commands.
+    """
     guest = Guest(has_agent=True)
     with suppress(libvirt.libvirtError, UnicodeError):
         interfaces = domain.interfaceAddresses(libvirt.VIR_DOMAIN_INTERFACE_ADDRESSES_SRC_AGENT).values()
@@ -83,7 +86,7 @@ def _ask_agent(domain: Domain, vm: Vm) -> Guest:
 
 
 def _started_s(host: Host, vm: Vm, domain_id: int) -> float:
-    """When this domain was first seen. It is kept in a file, since libvirt does not say. Blocks."""
+    """Return when this domain was first seen. It is kept in a file, since libvirt does not say. Blocks."""
     path, run = host.vms.files(vm.server_id).folder / _STARTED, f"{host.identity.boot} {domain_id}"
     with suppress(OSError, ValueError):
         known, _, at_s = path.read_text().rpartition(" ")
@@ -108,7 +111,7 @@ class _Watcher:
         """What `host.guests` was read with."""
 
     async def poll(self) -> None:
-        """Raises HypervisorError, OSError."""
+        """Refresh `host.guests`, and begin to ask the agents of new guests. Raises HypervisorError, OSError."""
         host, vms = self._host, list(self._host.vms)
         machine = await host.machine() if vms else None
         found = await host.libvirt.call(self._running, host.libvirt.connection, vms, machine) if machine else []

@@ -17,7 +17,10 @@ from scheduler.libvirt.model import Disk, Slot, Vm
 
 
 async def take(host: Host, vm: Vm, sr: str, disk_id: str) -> Disk:
-    """Raises Gone, NextSr, WrongState if another server or host has it, Refused if no VM may have it."""
+    """Record this host and VM as the disk's holder, and return the disk.
+
+    Raises Gone, NextSr, WrongState if another server or host has it, Refused if no VM may have it.
+    """
 
     def taken(disk: Disk) -> Disk:
         if disk.attached_to not in ("", vm.server_id) or disk.server_id not in ("", vm.server_id):

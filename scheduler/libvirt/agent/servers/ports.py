@@ -213,7 +213,10 @@ async def _release(host: Host, server_id: str) -> None:
 
 
 async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str, ...]:
-    """Those taps that a server's domain has, or that its move needs. A NIC is in the record while it is in the domain."""
+    """Return those MACs whose taps a server's domain has, or its move needs.
+
+    A NIC is in the record while it is in the domain.
+    """
     if (vm := host.vms.find(server_id)) is None:
         used = await host.libvirt.call(_devices_in_use, host.libvirt.connection)  # a disowned domain may still run
         return tuple(mac for mac in macs if tap_name(mac) in used)
@@ -223,7 +226,7 @@ async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str,
 
 
 def _devices_in_use(connection: Any) -> set[str]:
-    """This call blocks the thread."""
+    """Return the names of the network devices of all running domains. This blocks the thread."""
     domains = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
     targets = (target for each in domains for target in fromstring(each.XMLDesc()).iterfind("devices/interface/target"))
     return {target.get("dev", "") for target in targets}

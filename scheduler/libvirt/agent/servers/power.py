@@ -75,7 +75,7 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def state_of(host: Host, vm: Vm) -> tuple[PowerState, Domain | None]:
-    """Its power state, and its domain if it has one. A guest that waits for a disk counts as running."""
+    """Return the VM's power state, and its domain if it has one. A guest that waits for a disk counts as running."""
     if (domain := await host.domain(vm)) is not None:
         with suppress(Gone):
             state, _ = await host.libvirt.call(domain.state)
@@ -163,14 +163,14 @@ def _rename(old: Path, new: Path) -> None:
 
 
 async def require_bridges(host: Host, vm: Vm) -> None:
-    """Raises NextHost."""
+    """Raise NextHost unless this host has the bridge of each of the VM's NICs."""
     for nic in vm.nics:
         if nic.bridge not in await host.bridges():
             raise NextHost(f"host {host.name} does not have the network {nic.bridge}")
 
 
 async def require_room(host: Host, vm: Vm) -> None:
-    """Raises NextHost unless the VM can run here now."""
+    """Raise NextHost unless the VM can run here now."""
     if not host.identity.enabled:
         raise NextHost(f"host {host.name} is disabled")
     if is_shutting_down():
@@ -261,7 +261,10 @@ async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
 
 
 async def drop_stale_memory(host: Host) -> None:
-    """After each start of libvirt or the agent. A libvirt that dies just after saving a guest lets that guest run on."""
+    """Drop the saved memory of guests that still run, after each start of libvirt or the agent.
+
+    A libvirt that dies just after saving a guest lets that guest run on.
+    """
     checked = None
     while True:
         change = host.next_change
@@ -336,7 +339,10 @@ async def _ask_guest(host: Host, vm: Vm, domain: Domain, action: PowerAction, wa
 
 
 async def _signal_guest(host: Host, domain: Domain, action: PowerAction) -> None:
-    """Through its guest agent. If that has stalled, or too many others are asked that way, through the power button."""
+    """Ask a guest to shut down or reboot, through its guest agent.
+
+    If that has stalled, or too many others are asked that way, through the power button.
+    """
     daemon, request, button = host.libvirt, domain.shutdownFlags, libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN
     if action is PowerAction.REBOOT:
         request, button = domain.reboot, libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN

@@ -54,7 +54,7 @@ def parse_reply(reply: str) -> dict[str, Any]:
 
 
 def output_of(status: dict[str, Any]) -> bytes:
-    """From the status of a program that has exited. Raises Refused."""
+    """Return the output in the status of a program that has exited. Raises Refused."""
     for key, words in (("signal", "was ended by signal"), ("exitcode", "failed with status")):
         if type(number := status.get(key)) is int and 0 < number < 256:
             raise Refused(f"{GUEST_PROGRAM} {words} {number}")

@@ -97,7 +97,8 @@ def _domains(connection: Any) -> tuple[set[str], set[str]]:
 
 
 async def access_of(host: Host, vms: Sequence[Vm], *, fresh: bool) -> dict[str, DiskAccess]:
-    """By server id, for their disks on the ring. These may answer while the ring's report hangs."""
+    """Return, by server id, whether each VM can use its disks on the ring. These may answer while the ring's report hangs.
+    """
     disks = tuple((slot.disk_id, vm.server_id) for vm in vms for slot in ring_slots(vm))
     found = dict.fromkeys(disks, DiskAccess.NO_SERVICE)
     if disks and (ring := ring_of(host)) is not None:
@@ -179,7 +180,7 @@ async def _pause(host: Host, vm: Vm, domain: Domain, stall: Stall) -> None:
 
 
 async def _resume(host: Host, vm: Vm, domain: Domain) -> None:
-    """Unless another host has one of its disks outside the ring, or their storage does not say."""
+    """Resume a stalled guest, unless another host has one of its disks outside the ring, or their storage does not say."""
     with suppress(HypervisorError, OSError):
         for slot in (each for each in vm.slots if each.sr != RING_SR and host.storage(each.sr).shared):
             host.require_holder(await host.disk(slot.sr, slot.disk_id))

@@ -150,7 +150,7 @@ def _taken(host: Host, call: TakeOver, disk: Disk) -> Disk:
 
 
 async def _fence_ring_disks(host: Host, call: TakeOver) -> None:
-    """From then on their copies refuse the old holder, which may still be running."""
+    """Take the VM's disks on the ring. From then on their copies refuse the old holder, which may still be running."""
     for slot in ring_slots(call.vm):
         with suppress(Gone):
             await host.storage(slot.sr).change(slot.disk_id, partial(_taken, host, call))
@@ -202,7 +202,11 @@ async def guard_disks(host: Host) -> None:
 
 
 async def _guard(host: Host) -> None:
-    """Without the servers' locks, which a backup or a move can hold for hours. A storage that is away proves nothing."""
+    """Cut the power of each running VM whose disk on shared storage is held by another host.
+
+    It takes none of the servers' locks, which a backup or a move can hold for hours. A storage that is away proves
+    nothing.
+    """
     shared = {sr: storage for sr, storage in host.storages.items() if storage.shared}
     if not (vms := [vm for vm in host.vms if any(slot.sr in shared for slot in vm.slots)]):
         return

@@ -61,11 +61,11 @@ class Storage(Protocol):
     shared: bool
 
     async def report(self) -> SrReport:
-        """Its size and disks, read now. Raises nothing: an error becomes the report's `problem`."""
+        """Read the storage's size and disks now. Raises nothing: an error becomes the report's `problem`."""
         ...
 
     async def find(self, disk_id: str) -> Disk | None:
-        """That disk's record, read now."""
+        """Read that disk's record now. Return None if there is no such disk."""
         ...
 
     async def change(self, disk_id: str, change: Callable[[Disk], Disk]) -> Disk:
@@ -113,7 +113,9 @@ class Storage(Protocol):
 
 
 def require_seen(found: Disk, seen: Disk | None) -> None:
-    """Within the change that deletes a disk's content: raises TryAgain unless its record is the one the caller decided on.
+    """Raise TryAgain unless a disk's record is the one that the caller decided on.
+
+    Call it within the change that deletes the disk's content.
 
     A host's locks don't keep out another host, and the caller can stall after it has looked.
     """
@@ -142,7 +144,7 @@ async def prepared(storage: Storage, disk: Disk, snapshot: Disk, running: Runnin
 
 
 async def end_copies(storage: Storage, domain: str) -> None:
-    """Before the paused domain with that uuid goes on: end the copies that a crash has left. That may resume it."""
+    """End the copies that a crash has left, before the paused domain with that uuid goes on. That may resume it."""
     if (ending := getattr(storage, "end_copies", None)) is not None:
         await ending(domain)
 

@@ -38,7 +38,7 @@ class State(Enum):
 
 
 async def state(path: Path) -> State:
-    """Raises TryAgain while a domain writes to the layer."""
+    """Return whether the layer's bitmap is good, broken or missing. Raises TryAgain while a domain writes to the layer."""
     info = json.loads(await qemu.img("info", "--output=json", "-f", "qcow2", path))
     for bitmap in info["format-specific"]["data"].get("bitmaps", ()):
         if bitmap["name"] == NAME:
@@ -65,7 +65,10 @@ async def add(path: Path) -> None:
 
 
 async def copy(source: Path, target: Path) -> None:
-    """To a layer of the same size that has none. If that is impossible, as in an adopted file of version 2, it gets none."""
+    """Copy a good bitmap to a layer of the same size that has none.
+
+    If that is impossible, as in an adopted file of version 2, it gets none.
+    """
     if await state(source) is State.GOOD:
         try:
             await qemu.img("bitmap", "--add", "--merge", NAME, "-F", "qcow2", "-b", source, "-f", "qcow2", target, NAME)
@@ -80,7 +83,10 @@ async def remove(path: Path) -> None:
 
 
 async def add_live(running: Running) -> None:
-    """To the layer that a domain writes to, unless it has one. libvirt does this only as part of a checkpoint."""
+    """Add the bitmap to the layer that a domain writes to, unless it has one.
+
+    libvirt does this only as part of a checkpoint.
+    """
     checkpoint = Element("domaincheckpoint")
     SubElement(checkpoint, "name").text = NAME
     SubElement(SubElement(checkpoint, "disks"), "disk", name=running.device, checkpoint="bitmap", bitmap=NAME)

@@ -65,7 +65,7 @@ class Catalog:
         return next((each for each in self.entries if each.disk.disk_id == disk_id), None)
 
     def get(self, disk_id: str) -> CatalogEntry:
-        """Raises Gone."""
+        """Return a disk's entry. Raises Gone if there is none."""
         if (entry := self.find(disk_id)) is None:
             raise Gone(f"the storage has no disk {disk_id}")
         return entry
@@ -91,7 +91,7 @@ class Catalog:
         return replace(self, spares=(*self.without_spare(spare.id).spares, spare))
 
     def without_spare(self, spare_id: str) -> Catalog:
-        """Its place is free."""
+        """Return the catalog without that spare, whose place is then free."""
         return replace(self, spares=tuple(each for each in self.spares if each.id != spare_id))
 
     def committed(

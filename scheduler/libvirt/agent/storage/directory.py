@@ -212,7 +212,10 @@ class Directory:
 
     @asynccontextmanager
     async def working_on(self, name: str) -> AsyncIterator[Path]:
-        """Where to make a layer. It is deleted afterwards, unless a change has moved it into place."""
+        """Yield a temporary path at which to make a layer.
+
+        It is deleted afterwards, unless a change has moved it into place.
+        """
         path = self.folder.work / name
         async with self._working[name]:  # two callers can want the same image
             try:
@@ -479,7 +482,9 @@ class Directory:
                 await self._set_tracking(entry, replace(tracking, has_bitmap=True))
 
     async def untrack(self, disk_id: str, running: Running) -> None:
-        """Before a migration copies the disk. The copy is not tracked anyway.
+        """Stop tracking the disk's changes, and remove its bitmap.
+
+        Call it before a migration copies the disk. The copy is not tracked anyway.
 
         libvirt would have QEMU send the bitmap. QEMU counts that as pending until the guest stops, and with a large disk
         never finds it short enough to stop the guest.
@@ -513,7 +518,10 @@ class Directory:
         return await self.transact(work)
 
     async def _repair_bitmaps(self, disk_id: str, chain: list[Layer]) -> None:
-        """Before a domain opens a disk: remove the bitmaps that a crash has broken, and give a tracked top a new one."""
+        """Remove the bitmaps that a crash has broken, and give a tracked top a new one.
+
+        Call it before a domain opens the disk.
+        """
         entry = await self.transact(lambda: self.folder.get(disk_id))
         if entry.tracking is not None:
             entry = await self.settle(disk_id, None)
@@ -535,7 +543,10 @@ class Directory:
 
 
 def _same_holder(entry: DiskEntry, disk: Disk) -> DiskEntry:
-    """On shared storage another host can take a disk that nobody holds, after the caller has looked."""
+    """Return the entry, or raise TryAgain if its holder is no longer that of `disk`.
+
+    On shared storage another host can take a disk that nobody holds, after the caller has looked.
+    """
     if entry.disk.holder != disk.holder:
         raise TryAgain(f"another host has just taken disk {disk.name}")
     return entry

@@ -164,7 +164,7 @@ class Folder:
     # --------------------------------------------------------------------------------------------------------- reading
 
     def find(self, disk_id: str) -> DiskEntry | None:
-        """Raises Unreadable."""
+        """Read a disk's entry, or return None if there is none. Raises Unreadable."""
         path = f"{self._records}/{checked_id(disk_id)}.json"
         try:
             with open(path, "rb", buffering=0) as file:
@@ -177,7 +177,7 @@ class Folder:
         return self._parsed[disk_id][1]
 
     def get(self, disk_id: str) -> DiskEntry:
-        """Raises Gone."""
+        """Read a disk's entry. Raises Gone if there is none."""
         if (entry := self.find(disk_id)) is None:
             raise Gone(f"{self.path} has no disk {disk_id}")
         return entry
@@ -192,7 +192,7 @@ class Folder:
         return entries
 
     def layer(self, name: str) -> Layer:
-        """Raises Unreadable."""
+        """Read a layer's qcow2 header. Raises Unreadable if it is missing or damaged."""
         path = f"{self.layers}/{name}"
         try:
             with open(path, "rb", buffering=0) as file:
@@ -201,7 +201,7 @@ class Folder:
             raise Unreadable(f"{path} is missing; restore it from a backup, or delete its disk") from None
 
     def chain(self, top: str) -> list[Layer]:
-        """From the top down. Raises Unreadable."""
+        """Return `top` and the layers that back it, from the top down. Raises Unreadable."""
         found = [self.layer(top)]
         while found[-1].backing:
             if len(found) > 2 * CHAIN_MAX:
@@ -210,7 +210,10 @@ class Folder:
         return found
 
     def all_layers(self) -> dict[str, Layer]:
-        """By name. One with a damaged header has no size and no backing file, so its disk can still be deleted."""
+        """Return all layers by name.
+
+        One with a damaged header has no size and no backing file, so its disk can still be deleted.
+        """
         found = {}
         for name in filter(NAME.fullmatch, os.listdir(self.layers)):
             try:
@@ -305,7 +308,10 @@ class Folder:
         self._apply(change)
 
     def _apply(self, change: Change) -> None:
-        """Can be repeated, so clearing the journal needs no sync."""
+        """Carry out a change that is in the journal, and clear the journal.
+
+        This can be repeated, so clearing needs no sync.
+        """
         for entry in change.written:
             with suppress(FileNotFoundError):
                 self._staged(entry).replace(self._records / f"{entry.disk.disk_id}.json")

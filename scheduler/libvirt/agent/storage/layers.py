@@ -96,7 +96,7 @@ def is_image(name: str) -> bool:
 
 
 def parse_header(name: str, header: bytes, where: object) -> Layer:
-    """From a file's first HEADER_BYTES. Raises Unreadable, naming `where`."""
+    """Parse a qcow2 layer's header from the file's first HEADER_BYTES. Raises Unreadable, naming `where`."""
     magic, backing_at, backing_bytes, size_bytes, autoclear = _HEADER.unpack_from(header.ljust(_HEADER.size))
     backing = header[backing_at : backing_at + backing_bytes].decode(errors="replace").rpartition("/")[2]
     if magic != b"QFI\xfb" or (backing_at and not NAME.fullmatch(backing)):
@@ -105,7 +105,7 @@ def parse_header(name: str, header: bytes, where: object) -> Layer:
 
 
 def chain(layers: Layers, top: str) -> list[str]:
-    """From the top down, as far as the layers are there."""
+    """Return the names of `top` and the layers that back it, from the top down, as far as the layers are there."""
     names: list[str] = []
     while top in layers and top not in names:
         names.append(top)
@@ -125,7 +125,7 @@ def unused(layers: Layers, hidden: AbstractSet[str]) -> list[str]:
 
 
 def mergeable(layers: Layers, hidden: AbstractSet[str]) -> dict[str, Layer]:
-    """By name: the layers that can be merged into the one below.
+    """Return, by name, the layers that can be merged into the one below.
 
     The lower one must be hidden and have no other layer on it. Then everybody reads it through the upper one, and cannot
     see a change in what that covers.

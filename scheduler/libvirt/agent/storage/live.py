@@ -80,7 +80,7 @@ async def pull(running: Running, base: str) -> None:
 
 
 async def remove_bitmap(running: Running) -> None:
-    """From the top, if it has one."""
+    """Remove the bitmap from the top layer of a running disk, if it has one."""
     top = next((await _disks(running))[running.device].iter("source"))
     await _change_bitmap(running, "remove", top.attrib["index"])
 

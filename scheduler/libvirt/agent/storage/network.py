@@ -75,7 +75,10 @@ class NetworkStorage(ABC):
 
     @abstractmethod
     async def _store(self, catalog: Catalog, version: Any) -> bool:
-        """False if the stored version is another one by now. After an error, it may or may not have been stored."""
+        """Store the catalog, unless the stored version is no longer `version`.
+
+        Return whether it was stored. After an error, it may or may not have been stored.
+        """
 
     @abstractmethod
     async def _describe(self, catalog: Catalog) -> SrReport:
@@ -83,7 +86,7 @@ class NetworkStorage(ABC):
 
     @abstractmethod
     def _new_place(self, catalog: Catalog, size_bytes: int) -> Place:
-        """Raises NextSr."""
+        """Choose a place for a new disk of that size. Raises NextSr if there is no room."""
 
     @abstractmethod
     async def _make_blank(self, place: Place, size_bytes: int) -> None:
@@ -173,7 +176,7 @@ class NetworkStorage(ABC):
             await self._commit(spare, disk, expected, source)
 
     async def _needs_snapshot(self, snapshot: Disk) -> bool:
-        """False if it is there already. An unfinished one is deleted."""
+        """Return whether the snapshot still has to be taken. An unfinished one is deleted."""
         if (found := await self.find(snapshot.disk_id)) is not None and found.unfinished:
             await self.delete(snapshot.disk_id)
         return found is None or found.unfinished

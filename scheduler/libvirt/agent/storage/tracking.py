@@ -59,11 +59,11 @@ class Tracking:
         return next((mark for mark in self.marks if mark.snapshot_id == snapshot_id), None)
 
     def without_bitmap(self) -> Tracking:
-        """After writes that nothing has recorded."""
+        """Return the tracking after writes that nothing has recorded: every mark is lost."""
         return Tracking(tuple(Mark(mark.snapshot_id, lost=NO_BITMAP) for mark in self.marks))
 
     def with_written(self, blocks: list[int]) -> Tracking:
-        """After a layer's bitmap was read."""
+        """Return the tracking with these blocks, read from a layer's bitmap, added to each mark that is not lost."""
         added = _bits(blocks)
         marks = (m if m.lost or not added else replace(m, blocks=_union(m.blocks, added)) for m in self.marks)
         return Tracking(tuple(marks), has_bitmap=True)
@@ -99,7 +99,10 @@ def _bits(blocks: Iterable[int]) -> int:
 
 
 def _union(text: str, added: int) -> str:
-    """As one number, since a disk has up to four million blocks and guests on the ring wait for this."""
+    """Add the bits of `added` to an encoded set of blocks, and return its new encoding.
+
+    The set is handled as one number, since a disk has up to four million blocks and guests on the ring wait for this.
+    """
     bits = int.from_bytes(_expanded(text), "little") | added
     return base64.b64encode(zlib.compress(bits.to_bytes(-(-bits.bit_length() // 8), "little"))).decode() if bits else ""
 

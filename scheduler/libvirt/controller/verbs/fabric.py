@@ -251,7 +251,10 @@ class HostFabric(Fabric):
                 each.wake.set()
 
     async def _relay_changes(self) -> None:
-        """After each change, send it through a relay to the hosts that are in step. The tasks of the others send it."""
+        """Send each change of the plan through a relay to the hosts that are in step.
+
+        Runs until cancelled. The tasks of the others send it.
+        """
         while True:
             await self._renumbered.wait()
             self._renumbered = trio.Event()

@@ -20,7 +20,10 @@ from scheduler.records.hardware import VirtualHardware
 
 
 def require_fit(view: View, vm: Vm, host: str, *, has_memory: bool = False) -> None:
-    """Raises NextHost, Refused. An earlier agent ignores the fields that it lacks, so it must not get such a record."""
+    """Raise NextHost or Refused unless the host can provide the VM's virtual hardware.
+
+    An earlier agent ignores the fields that it lacks, so it must not get such a record.
+    """
     needs_choice = vm.drivers_cd is not None or (has_memory and vm.fast_io)
     needs_choice |= vm.server_id in view.vms and holds_tpm(view.vms[vm.server_id].report.nvram)
     if reason := why_unfit(view.hosts[host].report.host, vm.hardware, needs_choice=needs_choice):
@@ -30,7 +33,7 @@ def require_fit(view: View, vm: Vm, host: str, *, has_memory: bool = False) -> N
 
 
 def modernized(view: View, vm: Vm) -> Vm:
-    """With the newest machine and I/O settings that let it move to every QEMU host while it runs."""
+    """Return the VM with the newest machine and I/O settings that let it move to every QEMU host while it runs."""
     offers = [each.report.host.machine_types for each in view.hosts.values() if each.report.host.hypervisor != "xen"]
     return replace(vm, machine=machine_types.newest(vm.chipset, offers), fast_io=bool(offers) and all(offers))
 

@@ -34,7 +34,7 @@ class Metrics:
 
 
 def sample_between(before: Reading, after: Reading) -> Sample | None:
-    """None if the host has rebooted or was silent in between."""
+    """Return the rates between two readings, or None if the host has rebooted or was silent in between."""
     span_s = after.time_s - before.time_s
     if before.host.run != after.host.run or not 0 < span_s <= SPAN_S_MAX:
         return None

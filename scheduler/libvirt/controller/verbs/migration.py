@@ -33,7 +33,9 @@ POLL_S: Final = 0.25
 
 
 def disks_to_copy(view: View, vm: Vm, target: str, wanted: Mapping[str, str]) -> tuple[tuple[str, str, str], ...]:
-    """As `Move.copied`. Own disks that are not named, and that the target does not reach, follow the first disk.
+    """Return the id, old SR and new SR of each disk that a move must copy, as `Move.copied` has them.
+
+    Own disks that are not named, and that the target does not reach, follow the first disk.
 
     Raises NextSr.
     """

@@ -113,4 +113,4 @@ class BridgeNetworking(Networking):
         raise Unsupported(NO_VLANS)
 
     async def delete_vlan(self, network_id: str) -> None:
-        """This driver has created no VLAN."""
+        """Do nothing: this driver has created no VLAN."""

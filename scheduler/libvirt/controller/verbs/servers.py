@@ -82,6 +82,6 @@ class Limits:
         self._hosts = hosts
 
     async def set(self, disk_id: str, limits: DiskLimits) -> None:
-        """From now on, and at once if a server has the disk."""
+        """Set a disk's I/O limits. They hold at once if a server has the disk."""
         disk = await self._hosts.disk(disk_id)
         await self._hosts.call(self._hosts.host_of_disk(disk), SetLimits(disk.sr, disk_id, limits))

@@ -31,7 +31,7 @@ log = structlog.get_logger("scheduler.libvirt")
 
 
 def _require_no_copies(view: View, sr: str) -> None:
-    """Raises WrongState for a directory that the ring may need."""
+    """Raise WrongState if `sr` is a directory with copies that the ring may need."""
     if sr not in view.srs or view.srs[sr].facts.shared or RING_SR not in view.srs:
         return
     name = view.srs[sr].facts.name
@@ -132,7 +132,7 @@ class Storages:
         return drives.drive_progress(await self._hosts.refresh_all(), sr, path, obstacles)  # "done" is a promise
 
     async def run(self) -> None:
-        """Until cancelled, bring hosts that joined or were away up to date."""
+        """Bring hosts that joined or were away up to date, until cancelled."""
         while True:
             await trio.sleep(SPREAD_EVERY_S)
             async with self._changing:

@@ -56,7 +56,10 @@ class Volumes:
         return made
 
     async def _from_image(self, call: MakeDisk, image: ImageSource, send: _Send, progress: Progress) -> Disk | None:
-        """Of several first uses of an image on one storage, one uploads it."""
+        """Make a disk from an image, from the storage's cached copy if there is one.
+
+        Of several first uses of an image on one storage, one uploads it.
+        """
 
         async def upload() -> Disk | None:
             async with image.open() as pieces:
@@ -73,7 +76,7 @@ class Volumes:
         return await upload()
 
     def source(self, disk: Disk) -> Source:
-        """Where another agent reads a disk. Raises Unreachable."""
+        """Return where another agent reads a disk. Raises Unreachable."""
         agent = self._hosts.agent(self._hosts.host_of_disk(disk))
         return Source(agent.name, agent.address, disk.sr, disk.disk_id)
 

@@ -60,7 +60,7 @@ class LoadBalancer:
 
     @property
     def status(self) -> BalancerStatus:
-        """At most a second old."""
+        """Return the members' health and the listeners' counters, at most a second old."""
         listeners = {
             key: {name: count + self._earlier.get(key, Counter())[name] for name, count in counters.items()}
             for key, counters in self._seen.listeners.items()

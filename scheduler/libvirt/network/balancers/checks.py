@@ -67,7 +67,10 @@ async def failure(namespace: Namespace, check: HealthCheck, member: Member) -> s
 
 
 async def watch(namespace: Namespace, check: HealthCheck, member: Member, report: Callable[[str], None]) -> None:
-    """After each attempt, report why the member is down, or "" if it is up. Runs until cancelled."""
+    """Check a member's health again and again.
+
+    After each attempt, report why it is down, or "" if it is up. Runs until cancelled.
+    """
     health = None
     while True:
         next_s = trio.current_time() + check.delay_s

@@ -178,7 +178,7 @@ def _server(pool: Pool, member: Member, *, is_http: bool, is_down: bool) -> Iter
 
 
 def parse_statistics(text: str) -> BalancerStatus:
-    """From `show stat`. Members that it has not checked yet, or does not check, are left out."""
+    """Parse the output of HAProxy's `show stat`. Members that it has not checked yet, or does not check, are left out."""
     members, listeners, reasons = {}, {}, {}
     for row in csv.DictReader(text.removeprefix("# ").split("\n")):  # a row has a member's own status line
         if row["svname"] == "FRONTEND":

@@ -62,7 +62,10 @@ def table(balancer: Balancer, down: Collection[str]) -> Table:
 
 
 def _allowed(listener: Listener, family: str, version: int) -> Iterator[str]:
-    """It judges each packet, so narrowing the list also ends open connections."""
+    """Yield the rules that admit only the listener's allowed CIDRs.
+
+    They judge each packet, so narrowing the list also ends open connections.
+    """
     if listener.allowed_cidrs:
         arriving = f"ct direction original {'udp' if listener.protocol == 'UDP' else 'tcp'} dport {listener.port}"
         for cidr in listener.allowed_cidrs:

@@ -50,7 +50,7 @@ async def export_connections(namespace: Namespace, port: Port) -> list[Connectio
 
 
 async def import_connections(namespace: Namespace, port: Port, connections: Sequence[Connection]) -> None:
-    """Raises Refused and OSError."""
+    """Add a migrated port's connections to the namespace's conntrack table. Raises Refused and OSError."""
     lines, outgoing, backwards = [], set(), set()
     for connection in connections:
         if (entry := _ENTRY.fullmatch(connection.entry)) is None:

@@ -68,7 +68,10 @@ def number_policies(local: LocalNetwork) -> dict[Policy, int]:
 
 
 def groups_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table | None:
-    """None without a filtered port: conntrack then stays off."""
+    """Return the nftables table of the network's security groups.
+
+    It is None without a filtered port: conntrack then stays off.
+    """
     if not numbers:
         return None
     sets, chains, remote_digests = [], _ends(), {}

@@ -23,7 +23,10 @@ TABLE: Final = "inet nodes"
 
 
 def nodes_table(nodes: NodeFilter | None, interfaces: Iterable[Interface]) -> Table | None:
-    """None if there is nothing to filter. It must agree with `NodeFilter.blocks`. Pure."""
+    """Return the nftables table that shields the nodes, or None if there is nothing to filter.
+
+    It must agree with `NodeFilter.blocks`. Pure.
+    """
     devices = [port_device(each.mac) for each in interfaces if nodes and each.network_id in nodes.network_ids]
     if nodes is None or not devices:
         return None

@@ -88,7 +88,10 @@ class Loader:
         self._loaded: dict[str, tuple[Table | None, str]] = {}
 
     async def load(self, tables: Mapping[str, Table | None]) -> None:
-        """By family and name. None removes a table. Raises ProgramFailed and OSError."""
+        """Load those tables that differ from the kernel's.
+
+        They are keyed by family and name. None removes a table. Raises ProgramFailed and OSError.
+        """
         scripts = {}
         for name, table in tables.items():
             if table is None and self._loaded.get(name) == (None, ""):
@@ -107,6 +110,6 @@ class Loader:
                 self._loaded[name] = (tables[name], listing)
 
     async def _list(self, name: str) -> str:
-        """Without the elements of sets. Empty if there is no such table."""
+        """Return nft's listing of a table, without counts and the elements of sets. Empty if there is no such table."""
         listing = await self._namespace.run("nft", "--terse", "list", "table", *name.split(), check=False)
         return _COUNTS.sub("", listing)

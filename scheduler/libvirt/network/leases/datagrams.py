@@ -18,7 +18,7 @@ _SO_RCVBUFFORCE: Final = 33
 
 
 class Datagrams:
-    """It does nothing until it is bound."""
+    """The UDP socket for lease messages. It does nothing until it is bound."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None

@@ -14,7 +14,7 @@ REMEMBER_S: Final = 600.0
 
 
 def unsupported(plan: NetworkPlan, devices: Collection[str], *, makes_vlans: bool, has_haproxy: bool) -> frozenset[str]:
-    """Those that need a device or a program that this host lacks."""
+    """Return the ids of the routers and load balancers that need a device or a program that this host lacks."""
 
     def is_carried(network: Network) -> bool:
         return not network.device or (network.device in devices and (makes_vlans or not network.vlan))

@@ -88,7 +88,10 @@ def seal(message: Ask | Vote, key: bytes) -> bytes:
 
 
 def unseal(datagram: bytes, key: bytes) -> Ask | Vote | None:
-    """None unless a host with this key made it, and this version understands it. Nothing unsigned is parsed."""
+    """Return the message in a datagram, or None unless a host with this key made it and this version understands it.
+
+    Nothing unsigned is parsed.
+    """
     body = datagram[_HEAD_BYTES:]
     if not key or not hmac.compare_digest(datagram[:_HEAD_BYTES], _head(body, key)):
         return None

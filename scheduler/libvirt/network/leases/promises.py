@@ -43,7 +43,7 @@ class Promises:
 
     @property
     def promised(self) -> Promised:
-        """As of the last `expire`."""
+        """Return the promises as of the last `expire`: for each session its key, its host and the leases' ids."""
         return tuple((key, each.host, each.ids) for key, each in self._sessions.items() if each.ids)
 
     def to_others(self, host: str) -> set[str]:

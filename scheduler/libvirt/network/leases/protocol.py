@@ -77,7 +77,10 @@ class _Round:
 
 
 class Leases:
-    """After each call, store `voters.history` and `memory`. Only then send the messages, and act on `held`."""
+    """One host's state in the lease protocol.
+
+    After each call, store `voters.history` and `memory`. Only then send the messages, and act on `held`.
+    """
 
     def __init__(self, host: str, history: History, memory: Memory | None, now_s: float, random: Random) -> None:
         """`memory` is None after a boot. The host then waits until the promises that it has forgotten are over."""
@@ -128,7 +131,10 @@ class Leases:
         self._next_round_s = -math.inf
 
     def tick(self, situation: Situation, now_s: float) -> Outbox:
-        """Call it every TICK_S, when the plan has changed, and before the first message."""
+        """Advance the protocol to `now_s`, and return the messages to send.
+
+        Call it every TICK_S, when the plan has changed, and before the first message.
+        """
         self._expire(now_s)
         self._follow(situation, now_s)
         outbox = self._step(now_s)

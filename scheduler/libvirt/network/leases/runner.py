@@ -42,7 +42,10 @@ log = structlog.get_logger("scheduler.network")
 
 
 class LeaseRunner:
-    """Call `configure` and `tick` at the start and after each change of the plan."""
+    """Connects the lease protocol to its socket, its files and the switch.
+
+    Call `configure` and `tick` at the start and after each change of the plan.
+    """
 
     def __init__(self, switch: Switch, state_folder: Path, runtime_folder: Path) -> None:
         self._switch = switch
@@ -200,7 +203,7 @@ class LeaseRunner:
             self._converged = leased
 
     async def leave(self, *, hand_over: bool) -> None:
-        """Before the agent ends: give the leases to other hosts, or renew them, so that they outlast a restart."""
+        """Give the leases to other hosts, or renew them so that they outlast a restart. Call it before the agent ends."""
         if (leases := self._leases) is None:
             return
         before, began_s = set(leases.held), time.monotonic()

@@ -24,7 +24,9 @@ async def copy_disks(host: Host, vm: Vm, move: Move, progress: Progress) -> tupl
 
 
 async def take_ring_disks(host: Host, vm: Vm, move: Move) -> bool:
-    """After the commit, and before the guest runs. False if the server has been taken over or deleted since.
+    """Become the holder of the VM's disks on the ring. Return False if the server has been taken over or deleted since.
+
+    Call it after the commit, and before the guest runs.
 
     A takeover needs no dead host, so this one may have been frozen meanwhile. Raises TryAgain while the disks do not answer.
     """
@@ -53,7 +55,10 @@ async def take_ring_disks(host: Host, vm: Vm, move: Move) -> bool:
 
 
 async def take_disks(host: Host, vm: Vm, move: Move) -> None:
-    """After the commit. The originals of copied disks stay the source's, which deletes them."""
+    """Become the holder of the VM's disks on shared storage, after the commit.
+
+    The originals of copied disks stay the source's, which deletes them.
+    """
 
     def taken(disk: Disk) -> Disk:
         return replace(disk, holder=host.uuid) if disk.holder == move.source else disk

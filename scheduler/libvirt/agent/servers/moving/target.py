@@ -166,7 +166,10 @@ async def end_move(host: Host, call: EndMove, channel: Channel) -> bool:
 
 
 async def end(host: Host, server_id: str, move_id: str, commit: bool) -> bool:
-    """Like `end_move`, for a caller that holds the server's lock. After an error, call it again."""
+    """Commit or abandon a move like `end_move`, for a caller that holds the server's lock.
+
+    Return whether it is committed. After an error, call it again.
+    """
     vm, decision = host.vms.find(server_id), await _decision(host, move_id)
     if vm is None or vm.move is None or vm.move.move_id != move_id:
         if decision is None:

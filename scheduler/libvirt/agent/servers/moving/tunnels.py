@@ -105,7 +105,10 @@ async def _abort_unless(ended: trio.Event, host: Host, domain: Domain) -> None:
 
 
 async def _watch(host: Host, domain: Domain, target: Agent, progress: Progress) -> None:
-    """Raises Unreachable when the target falls silent: a tunnel to it would wait for ever."""
+    """Report a migration's progress until cancelled.
+
+    Raises Unreachable when the target falls silent: a tunnel to it would wait for ever.
+    """
     while True:
         await trio.sleep(WATCH_S)
         await target.call(AwaitChange("", 0))

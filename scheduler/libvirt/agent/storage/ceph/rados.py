@@ -73,7 +73,7 @@ def _checked(result: int, doing: str, *accepted: int) -> int:
 
 
 class Pool:
-    """It connects when it is first used. No configuration file is read."""
+    """A session with a Ceph pool, which connects when it is first used. No configuration file is read."""
 
     def __init__(self, spec: StorageSpec) -> None:
         self._spec = spec
@@ -203,14 +203,14 @@ class Pool:
                     return [os.fsdecode(name) for name in names.raw[:result].split(b"\0") if name]
 
     def size_of(self, image: str) -> int:
-        """This writes nothing to the image, not even a watch."""
+        """Return an image's size in bytes. This writes nothing to the image, not even a watch."""
         size = c_uint64()
         with self._opened(image, read_only=True) as handle:
             _checked(_libraries()[1].rbd_get_size(handle, byref(size)), f"read the size of {image}")
         return size.value
 
     def create(self, image: str, size_bytes: int) -> None:
-        """With objects of the default size."""
+        """Create an RBD image, with objects of the default size."""
         with self._context() as context:
             arguments = (image.encode(), c_uint64(size_bytes), c_uint64(FEATURES), byref(c_int(0)))
             _checked(_libraries()[1].rbd_create2(context, *arguments), f"create the image {image}")
@@ -227,7 +227,10 @@ class Pool:
             _checked(_libraries()[1].rbd_remove(context, image.encode()), f"remove the image {image}", errno.ENOENT)
 
     def snapshot(self, image: str, name: str) -> None:
-        """If a QEMU has the image's lock, librbd has that one take the snapshot, after the writes under way."""
+        """Take an RBD snapshot of the image.
+
+        If a QEMU has the image's lock, librbd has that one take the snapshot, after the writes under way.
+        """
         with self._opened(image) as handle:
             _checked(_libraries()[1].rbd_snap_create(handle, name.encode()), f"take a snapshot of {image}")
 

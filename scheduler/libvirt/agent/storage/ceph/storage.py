@@ -51,7 +51,7 @@ class CephStorage(NetworkStorage):
         self._last: tuple[Catalog, bytes] | None = None
 
     async def _call(self, function: Callable[..., T], *arguments: Any) -> T:
-        """In a thread that other storage does not need."""
+        """Call a blocking function in a thread that other storage does not need."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
     async def probe(self, *, prepare: bool, repair: bool) -> str:

@@ -86,7 +86,10 @@ def _library() -> ctypes.CDLL:
 
 
 class Lun:
-    """It logs in when it is first used, and again after an error. Offsets and lengths are multiples of `block_bytes`."""
+    """A session with an iSCSI LUN, which logs in when it is first used, and again after an error.
+
+    Offsets and lengths are multiples of `block_bytes`.
+    """
 
     def __init__(self, spec: StorageSpec, session_id: int = 0) -> None:
         """`session_id` has 40 bits; 0 is a random one.
@@ -160,7 +163,7 @@ class Lun:
         return True
 
     async def close(self) -> None:
-        """After the command that is under way."""
+        """End the session, after the command that is under way."""
         with trio.CancelScope(shield=True):
             async with self._lock:
                 self._drop()

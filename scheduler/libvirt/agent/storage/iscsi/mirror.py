@@ -62,7 +62,7 @@ async def catch_up(running: Running, target: Element, source_name: str) -> None:
 
 
 async def is_ready(running: Running, source_name: str) -> bool:
-    """Raises TryAgain if the mirror has broken."""
+    """Return whether the mirror has caught up with the running disk. Raises TryAgain if the mirror has broken."""
     for disk in await read_disks(running.libvirt, running.domain, source_name):
         if disk.device == running.device and disk.mirror_offset is not None:
             return disk.is_ready

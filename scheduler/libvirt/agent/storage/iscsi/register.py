@@ -55,7 +55,7 @@ class Blocks(Protocol):
     block_bytes: int
 
     async def read(self, offset: int, length: int) -> bytes:
-        """Raises Refused if the blocks are unreadable."""
+        """Read `length` bytes at the offset. Raises Refused if the blocks are unreadable."""
         ...
 
     async def write(self, offset: int, data: bytes) -> None:
@@ -65,7 +65,7 @@ class Blocks(Protocol):
 
 @dataclass(frozen=True)
 class Version:
-    """Where a value is. The first version is the empty value, which needs no slot."""
+    """The slot, length and checksum of a stored value. The first version is the empty value, which needs no slot."""
 
     slot: int = 0
     length: int = 0
@@ -128,7 +128,10 @@ class Register:
         return body[_CHANGES.size :], version
 
     async def store(self, value: bytes, loaded: Version) -> bool:
-        """False if another value has followed `loaded`. After an error, this one may still take effect."""
+        """Replace the value, unless another one has followed `loaded`.
+
+        Return whether it was replaced. After an error, this one may still take effect.
+        """
         if _CHANGES.size + len(value) > SLOT_BYTES:
             raise NextSr(f"{self._lun.name} has no room for the records of more disks")
         change_id = self._chance.getrandbits(63) + 1

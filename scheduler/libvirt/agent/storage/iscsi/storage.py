@@ -112,7 +112,7 @@ class IscsiStorage(NetworkStorage):
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
     async def _extend(self, entry: CatalogEntry, length: int) -> bool:
-        """False if another disk follows too closely."""
+        """Lengthen a disk's extent in place to `length`. Return False if another disk follows too closely."""
 
         def longer(catalog: Catalog) -> Catalog:
             if catalog.find(entry.disk.disk_id) != entry:
