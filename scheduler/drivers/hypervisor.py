@@ -364,8 +364,7 @@ class DiskSpec:
 
 @dataclass(frozen=True, slots=True)
 class Hardware:
-    """What sets a VM apart from its template or from a plain guest: firmware, keys of `platform`, and its UEFI variables.
-    """
+    """What sets a VM apart from its template or from a plain guest: firmware, keys of `platform`, and its UEFI variables."""
 
     firmware: Firmware = Firmware.DEFAULT
     platform: Mapping[str, str] = field(default_factory=dict, hash=False)

@@ -89,7 +89,7 @@ class NewNic:
 
 @dataclass(frozen=True, slots=True)
 class WantedAddress:
-    """This address, or else any of this subnet."""
+    """A request for this address, or else for any of this subnet."""
 
     subnet_id: str = ""
     address: str = ""
@@ -440,7 +440,7 @@ def take(connection: Connection, subnet: SubnetRecord, address: str, owner_id: s
 
 
 def check_not_of_node(address: str, node_addresses: Iterable[str]) -> None:
-    """Raises AddressTaken."""
+    """Raise AddressTaken if the address belongs to one of the cluster's own machines."""
     if address in node_addresses:
         raise AddressTaken(f"{address} belongs to one of the cluster's own machines; choose another address")
 
@@ -493,7 +493,7 @@ def remove_forwardings(connection: Connection, **where: str) -> None:
 
 
 def detach_floating(connection: Connection, **where: str) -> None:
-    """These floating addresses no longer lead anywhere."""
+    """Detach the matching floating addresses from their ports and routers, and remove their forwardings."""
     for floating in store.all_of(connection, FloatingIpRecord, **where):
         remove_forwardings(connection, floating_id=floating.id)
         store.change(connection, FloatingIpRecord, floating.id, port_id="", router_id="", fixed_address="")

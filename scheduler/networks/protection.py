@@ -21,7 +21,7 @@ Limits: TypeAlias = Mapping[tuple[str, Direction], Bandwidth]
 
 
 def plan_rule(rule: RuleRecord) -> Rule:
-    """Raises ValueError, RequestError."""
+    """Convert a security group rule's record to its value in the plan. Raises ValueError, RequestError."""
     return Rule(
         rule.id,
         "ingress" if rule.direction is Direction.INGRESS else "egress",

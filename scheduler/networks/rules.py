@@ -38,7 +38,7 @@ _NAMES: Final = {number: name for name, number in PROTOCOL_NUMBERS.items() if nu
 
 @dataclass(frozen=True, slots=True)
 class NewRule:
-    """Without a remote CIDR or group, the remote end is anywhere.
+    """A security group rule as a request gives it. Without a remote CIDR or group, the remote end is anywhere.
 
     protocol     a name, a number or `any`
     ports        the first and the last; None is all
@@ -118,7 +118,7 @@ def has_ports(protocol: str) -> bool:
 
 
 def protocol_number(rule: RuleRecord) -> int:
-    """As packets have it, or ANY."""
+    """Return the rule's IP protocol number as packets have it, or ANY."""
     return _ICMPV6 if (rule.protocol, rule.ip_version) == ("icmp", 6) else parse_protocol(rule.protocol)
 
 

@@ -22,6 +22,9 @@ class StoreEndpoint:
 
 
 def store_endpoint(connection: Connection, secrets: PoolSecrets, subnet_id: str) -> StoreEndpoint | None:
-    """None for a subnet without DHCP, which has no service address. The answer stays the same while the subnet does."""
+    """Return where a subnet's guests reach the store; None without DHCP, since it then has no service address.
+
+    The answer stays the same while the subnet does.
+    """
     address = read_services(connection).addresses.get(subnet_id)
     return StoreEndpoint(address, RELAY_PORT, authority_pem(secrets.relay_seed)) if address else None

@@ -50,7 +50,7 @@ class Outcome:
 
 
 class _Pickler(pickle.Pickler):
-    """Also carries read-only mappings, and errors whose constructor takes more than their message."""
+    """A pickler that also carries read-only mappings, and errors whose constructor takes more than their message."""
 
     def reducer_override(self, value: object) -> Any:
         if isinstance(value, MappingProxyType):

@@ -44,7 +44,7 @@ class Draft:
         """Moves (by place in the plan) that free a host's share which is counted as free."""
 
     def find(self, unit: Unit, away_from: Iterable[str]) -> Candidate:
-        """Where a unit would go, not to these hosts. NoValidHost if nowhere."""
+        """Return where a unit would go, other than to these hosts. Raises NoValidHost if nowhere."""
         return place(self.inventory, _as_one(unit, frozenset(away_from)), self.settings, seed=self._seed).chosen
 
     def suppose(self, unit: Unit, to: Candidate, *, frees: bool) -> list[Move]:

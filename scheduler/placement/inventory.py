@@ -233,7 +233,7 @@ class Inventory:
     # ---------------------------------------------------------------------------------------------------- what is asked
 
     def server(self, server_id: str) -> Member | None:
-        """Where a server is, None if it has no claim here."""
+        """Return where a server is, or None if it has no claim here."""
         return self.members.servers.get(server_id)
 
     def others(self, request: ServerRequest) -> Mapping[str, Member]:

@@ -18,7 +18,7 @@ from scheduler.placement.request import Policy, ServerRequest
 
 @dataclass(slots=True)
 class Member:
-    """Where a member of a server group is: host ids, None where it holds none of that role."""
+    """The hosts of a member of a server group, as ids. Each is None where it holds no claim of that role."""
 
     held: str | None = None
     target: str | None = None
@@ -37,7 +37,7 @@ class Member:
 
 
 class Members:
-    """Where every server is, and every group's members, as far as known."""
+    """The hosts of every server, and the members of every group, as far as known."""
 
     def __init__(self) -> None:
         self.servers: dict[str, Member] = {}

@@ -10,7 +10,7 @@ from scheduler.placement.request import ServerRequest, VolumeRequest
 
 @dataclass(frozen=True, slots=True)
 class DiskPlacement:
-    """Where a disk goes.
+    """The storage that is chosen for a disk.
 
     moves_from   the SR that a disk lies on now and has to be copied from; None for a new disk and for one that stays
     copies       the stores of a disk that comes to the ring
@@ -37,7 +37,7 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class Placement:
-    """Where a server goes.
+    """The host and storage that are chosen for a server.
 
     chosen       the host taken
     alternates   hosts to try next, should the claim or the build fail, best first
@@ -50,7 +50,7 @@ class Placement:
 
 @dataclass(frozen=True, slots=True)
 class VolumePlacement:
-    """Where a volume goes: an SR, and SRs to try next. On the ring, `copies` are its stores."""
+    """The SR that is chosen for a volume, and SRs to try next. On the ring, `copies` are its stores."""
 
     request: VolumeRequest
     sr_id: str

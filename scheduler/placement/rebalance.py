@@ -104,7 +104,7 @@ def _best_move(
 
 
 def _gain(draft: Draft, unit: Unit, to: str, mean: float) -> float:
-    """By how much the squares of the distances of both hosts from the mean become less."""
+    """Return how much a move to `to` lowers the sum of both hosts' squared distances from the mean load."""
     memory = sum(server.request.flavor.memory_mib for server in unit)
     vcpus = sum(server.request.flavor.vcpus for server in unit)
     gain = 0.0

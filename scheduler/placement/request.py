@@ -46,7 +46,7 @@ class Policy(Enum):
 
 
 class Nearness(Enum):
-    """Where a disk may lie, seen from its server."""
+    """How far from its server a disk may lie."""
 
     HOST = "host"
     """On an SR that the server's host reaches: it can be attached as it is."""

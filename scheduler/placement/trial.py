@@ -34,7 +34,10 @@ class Growth:
 
 
 class Trial:
-    """It changes the inventory that it is given. `claims` are those in it."""
+    """Places servers and volumes one after the other, without claiming them.
+
+    It changes the inventory that it is given. `claims` are those in it.
+    """
 
     def __init__(self, inventory: Inventory, claims: Iterable[Claim], settings: PlacementSettings) -> None:
         self._inventory = inventory

@@ -78,8 +78,11 @@ class RingChooser:
         self._loaded_at = -math.inf
 
     def follow(self, hosts: Iterable[Host], srs: Iterable[Sr]) -> None:
-        """This is what there is from now on. Where only states and sizes have changed they are changed in place; all claims
-        are read anew when anything else has, and now and then, for what other controllers claim."""
+        """Take these hosts and SRs as all that there are from now on.
+
+        Where only states and sizes have changed they are changed in place; all claims are read anew when anything else
+        has, and now and then, for what other controllers claim.
+        """
         hosts, srs = list(hosts), list(srs)
         with self._lock:
             stale = self._monotonic() - self._loaded_at >= RELOAD_S
@@ -140,7 +143,7 @@ class RingChooser:
             return explain(self._booking.inventory, request, self._settings, seed=self._draw_seed)
 
     def place_volume(self, request: VolumeRequest) -> VolumePlacement:
-        """Where a volume would go; nothing is claimed. NoValidSr."""
+        """Return where a volume would go; nothing is claimed. Raises NoValidSr."""
         with self._lock:
             return place_volume(self._booking.inventory, request, self._settings)
 
@@ -177,7 +180,7 @@ class RingChooser:
             )
 
     def plan_restarts(self, lost: Collection[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
-        """Where these servers go without these hosts. They get room in the order given."""
+        """Plan where these servers go without the `lost` hosts. They get room in the order given."""
         with self._lock:
             self._reload()
             return plan_restarts(self._booking.inventory, self._placed(servers), lost, self._settings, self._draw_seed)

@@ -124,7 +124,10 @@ class PoolLink:
 
     @property
     def traits(self) -> Traits:
-        """As last seen. Release 0.3 cannot back up a disk that no VHD holds."""
+        """The pool's traits as last seen.
+
+        Until the upgrade is finished, disks are limited to a VHD's size: release 0.3 cannot back up a larger one.
+        """
         traits = self.inventory.traits if self.inventory else Traits()
         if traits.disk_bytes_max > VHD_BYTES_MAX and not self.is_upgraded():
             return replace(traits, disk_bytes_max=VHD_BYTES_MAX)
@@ -217,7 +220,7 @@ class Pools:
         return self.links[pool_id].record.networks.get(name, name) if pool_id in self.links else name
 
     def networks_between(self, source: str, target: str) -> dict[str, str]:
-        """As the function of this name, for two pools by their ids."""
+        """Map the networks of one pool to another's, by the pools' ids; see the function of this name."""
         names_here, names_there = (self.links[pool_id].record.networks for pool_id in (source, target))
         return networks_between(self.seen(source), self.seen(target), names_here, names_there)
 

@@ -41,12 +41,15 @@ def hardware_for(machine: Machine, disk_bus: str, nic_model: str) -> VirtualHard
 
 
 def _is_old_windows(machine: Machine) -> bool:
-    """They boot only from a BIOS, so an export with UEFI names the wrong system."""
+    """Return whether the guest is an old Windows.
+
+    Those boot only from a BIOS, so an export with UEFI names the wrong system.
+    """
     return machine.is_old_windows and machine.firmware == "bios"
 
 
 def bus_of(hardware: VirtualHardware) -> str:
-    """In the words of `Disk.bus`."""
+    """Return the hardware's disk bus, in the words of `Disk.bus`."""
     return hardware.scsi_model or hardware.bus.replace("scsi", "virtio-scsi")
 
 

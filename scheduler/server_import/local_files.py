@@ -88,7 +88,7 @@ def _manifests_beside(path: Path, descriptor: ovf.Descriptor, beside: Iterable[P
 
 
 def chunks(parts: Iterable[Part]) -> Iterator[bytes]:
-    """Their bytes. Raises BadFile if a file has shrunk, OSError."""
+    """Yield the bytes of these parts in order. Raises BadFile if a file has shrunk, OSError."""
     for part in parts:
         if isinstance(part, bytes):
             yield part

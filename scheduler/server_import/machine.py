@@ -68,7 +68,7 @@ class Machine:
 
     @property
     def server_name(self) -> str:
-        """Its name, changed as far as a server's name needs it."""
+        """The machine's name, changed as far as a server's name needs it."""
         return self.name.replace("/", "-")[:63].strip("- ") or "imported"
 
 
@@ -95,6 +95,6 @@ def number(text: str, what: str) -> int:
 
 
 def mac_address(text: str) -> str:
-    """In lower case and with colons. Empty for anything else, and for the zeros that templates have."""
+    """Return a MAC address in lower case and with colons. Empty for anything else, and for the zeros that templates have."""
     digits = re.sub(r"[:-]", "", text.lower())
     return bytes.fromhex(digits).hex(":") if re.fullmatch(r"[0-9a-f]{12}", digits) and int(digits, 16) else ""

@@ -78,7 +78,7 @@ def read_small(file: Reader, name: str, size_bytes: int) -> bytes:
 
 
 def require_files(descriptor: ovf.Descriptor, names: Iterable[str]) -> None:
-    """Raises BadFile unless each disk's file is among these."""
+    """Raise BadFile unless each disk's file is among these."""
     if missing := descriptor.files.keys() - map(descriptor.file_of, names):
         raise BadFile(f"the disk {printable(min(missing))} is missing; copy or select all files of the export")
 

@@ -82,7 +82,7 @@ def decode(data: bytes) -> str:
 
 
 def parse(data: bytes) -> Descriptor:
-    """Raises BadFile."""
+    """Parse an OVF descriptor. Raises BadFile."""
     root = _tree(data)
     files = {each.get("id", ""): _file_name(each.get("href", "")) for each in root.iterfind("References/File")}
     systems = list(root.iter("VirtualSystem"))

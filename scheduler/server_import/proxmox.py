@@ -44,7 +44,7 @@ _Settings: TypeAlias = Mapping[str, Mapping[str, str]]
 
 
 def machine_of(files: Mapping[str, str], sizes: Mapping[str, int]) -> Machine:
-    """From the backup's configuration files, and the sizes of its drives by name. Raises BadFile."""
+    """Describe a machine from the backup's configuration files, and the sizes of its drives by name. Raises BadFile."""
     if "qemu-server.conf" not in files:
         raise BadFile("the backup has no qemu-server.conf; make it with vzdump")
     settings = _parse(files["qemu-server.conf"])

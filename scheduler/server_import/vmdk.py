@@ -70,7 +70,7 @@ class Header:
 
 
 def read_header(file: Reader, disk: Disk) -> Header:
-    """Raises BadFile unless the file holds the whole disk."""
+    """Read a VMDK's header and descriptor. Raises BadFile unless the file holds the whole disk."""
     if not file.peek(SECTOR).startswith(MAGIC):
         if re.search(rb"Disk DescriptorFile|createType", file.peek(SECTOR)):
             raise BadFile(f"{file.name} names other files for its data; {_EXPORT}")

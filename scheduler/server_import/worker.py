@@ -58,7 +58,7 @@ class Job:
 
 @dataclass(frozen=True)
 class Result:
-    """Without `damage` and `failure`, every write has been answered. The caller flushes."""
+    """The outcome of an import. Without `damage` and `failure`, every write has been answered. The caller flushes."""
 
     damage: str = ""
     failure: str = ""

@@ -34,7 +34,7 @@ class SafetyView:
         self._sees_hosts = context.sees("host", "")
 
     def of_volume(self, volume: VolumeRecord) -> DiskSafety | None:
-        """None until it has a disk."""
+        """Return how safe a volume's disk is, or None until it has one."""
         if not volume.sr_id:
             return None
         pool = self._pools.get(volume.pool_id)
@@ -80,7 +80,10 @@ def _owners(connection: Connection, losses: Sequence[LostData], now_s: float) ->
 
 
 async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:
-    """Without the hosts of these names. None without a ring, and for callers who may not see all projects' disks."""
+    """Return what the ring's disks would suffer without the hosts of these names.
+
+    It is None without a ring, and for callers who may not see all projects' disks.
+    """
     found = await _ring(context) if context.is_operator else None
     return loss_of(found.pool, found.disks, hosts) if found else None
 

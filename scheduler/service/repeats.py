@@ -64,7 +64,10 @@ def part_of(parent: type, column: str) -> Find[Any]:
 
 
 def snapshot_of(parent: type, column: str) -> Find[SnapshotRecord]:
-    """As `part_of`. A snapshot has no record while its task runs, so a draft stands for it."""
+    """Return a function that finds a snapshot of `parent`, like `part_of`.
+
+    A snapshot has no record while its task runs, so a draft stands for it.
+    """
 
     def find(
         connection: Connection, kind: type[SnapshotRecord], request: InProject[Any], chosen: str
@@ -114,7 +117,7 @@ def repeatable(
     several: Callable[[Any], Chosen] | None = None,
     unless: str = "",
 ) -> Callable[[H], H]:
-    """For a handler that creates a record of this `kind` under the request's id, through `Context.request`.
+    """Make a handler repeatable that creates a record of this `kind` under the request's id, through `Context.request`.
 
     After the insert the handler must use `Context.read` or the controller. Another `Context.request` would find the id
     in use, so the request would pass for a repeat and skip the rest of the handler.
@@ -170,7 +173,10 @@ def each_id(request: Any) -> Chosen:
 
 
 def _is_being_deleted(connection: Connection, record: Any) -> bool:
-    """False for servers and volumes: their repeats are answered until the record is gone, as in earlier releases."""
+    """Return whether an open task deletes the record.
+
+    It is false for servers and volumes: their repeats are answered until the record is gone, as in earlier releases.
+    """
     subject = getattr(record, "volume_id", "") or getattr(record, "server_id", "") or record.id
     return not isinstance(record, ServerRecord | VolumeRecord) and any(
         task.kind.endswith(("delete", "remove")) and record.id in (subject, *dict(task.data).values())

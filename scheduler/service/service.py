@@ -185,7 +185,7 @@ class Context:
         return self.sees("pool", "")
 
     def searched(self, project: str) -> str:
-        """Where a request looks that may leave its project out: in every project only for the operator."""
+        """Return the project that a request searches. If it names none, that is the caller's, or for the operator all ("")."""
         return project or ("" if self.is_operator else self.caller.project)
 
     def check_addresses(self, connection: Connection, network: str, project: str, *addresses: str) -> None:
@@ -213,7 +213,7 @@ class Context:
         return self.may(self.caller, self.action, Resource(kind, name, project))
 
     def visible(self, kind: str, things: Iterable[N]) -> tuple[N, ...]:
-        """Those of these records that the caller may have in an answer."""
+        """Return those of these records that the caller may have in an answer."""
         return tuple(thing for thing in things if self.sees(kind, thing.name, str(getattr(thing, "project", ""))))
 
 

@@ -90,7 +90,7 @@ def with_snapshots(engine: Engine) -> Engine:
 
 
 def begin_snapshot(connection: Connection) -> None:
-    """Like `with_snapshots`, for one transaction, which has not run a statement yet."""
+    """Make one transaction read from a snapshot, like `with_snapshots`. It must not have run a statement yet."""
     if connection.dialect.name == "postgresql":
         connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
 

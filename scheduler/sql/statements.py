@@ -44,7 +44,7 @@ _SQLITE: Final = sqlite.dialect(json_deserializer=parse_json, dbapi=sqlite3, par
 
 
 def is_sqlite(connection: Connection) -> bool:
-    """If not, it is PostgreSQL."""
+    """Return whether the database is SQLite. If not, it is PostgreSQL."""
     return connection.dialect.name == "sqlite"
 
 
@@ -62,7 +62,10 @@ def rows(connection: Connection, query: Executable, values: Mapping[str, Any]) -
 
 
 def stored_rows(connection: Connection, query: Executable, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
-    """Like `rows`, as plain tuples. SQLite's have JSON as text and booleans as numbers: see `sqlite_decoder`."""
+    """Run a query like `rows`, but return plain tuples.
+
+    SQLite's have JSON as text and booleans as numbers: see `sqlite_decoder`.
+    """
     if _can_bypass(connection) and (compiled := _compiled(query, *values)):
         return compiled.run(connection, values)[0]
     with connection.execute(query, values) as result:
@@ -158,7 +161,10 @@ class _Compiled(NamedTuple):
 
 @lru_cache(STATEMENTS_MAX)
 def _compiled(statement: Any, *given: str) -> _Compiled | None:
-    """None if SQLAlchemy must expand a list, compute a default or report a missing value at each call."""
+    """Compile a statement for SQLite.
+
+    Return None if SQLAlchemy must expand a list, compute a default or report a missing value at each call.
+    """
     compiled = statement.compile(dialect=_SQLITE, column_keys=list(given))
     binds = [(name, compiled.binds[name]) for name in compiled.positiontup]
     if compiled.prefetch or compiled.post_compile_params or compiled.literal_execute_params:

@@ -52,7 +52,7 @@ class Event(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Go:
-    """Where an event leads; `again` decides what DECIDE will do later."""
+    """The stage that an event leads to. `again` decides what DECIDE will do later."""
 
     stage: str
     again: bool | None = None
@@ -83,7 +83,7 @@ class Stage(Generic[A_co]):
         return self.on.get(event, self.otherwise)
 
     def after(self, event: Event, stage: str) -> Stage[A_co]:
-        """This stage with one more transition."""
+        """Return this stage with one more transition."""
         return dataclasses.replace(self, on={**self.on, event: Go(stage)})
 
 

@@ -51,13 +51,13 @@ def seen_marks(pools: Pools) -> set[Mark]:
 
 
 def unknown_marks(connection: Connection, marks: Collection[Mark]) -> set[Mark]:
-    """Those that the database has not recorded."""
+    """Return the marks that the database has not recorded."""
     writers = _writers(connection, marks)
     return {each for each in marks if not holds.is_known(each, writers.get(each.task_id))}
 
 
 def mark_refusals(pools: Pools) -> dict[str, str]:
-    """By name, the pools that did not permit the last mark, with the reason."""
+    """Return, by name, the pools that did not permit the last mark, with the reason."""
     verbs = {link.record.name: mark_verbs(link.hypervisor) for link in pools.links.values()}
     return {name: each.refusal for name, each in verbs.items() if each is not None and each.refusal}
 
@@ -100,7 +100,10 @@ class TaskGuard:
         self._mark: Mark | None = None
 
     async def before_stage(self) -> None:
-        """Raises MayHaveRun, LostLease and HypervisorError."""
+        """Check a destructive task against the pools' marks, and leave a new mark.
+
+        Raises MayHaveRun, LostLease and HypervisorError.
+        """
         job, task = self._job, self._job.task
         if task.data.held is not None:
             raise MayHaveRun(task.data.held)

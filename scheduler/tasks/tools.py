@@ -86,7 +86,7 @@ class Chooser(Protocol):
         ...
 
     def place_volume(self, request: VolumeRequest) -> VolumePlacement:
-        """Where a volume would go; nothing is claimed. NoValidSr."""
+        """Return where a volume would go; nothing is claimed. Raises NoValidSr."""
         ...
 
     def place_copy(
@@ -111,7 +111,7 @@ class Chooser(Protocol):
         ...
 
     def plan_restarts(self, lost: Collection[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
-        """Where these servers go without these hosts. They get room in the order given."""
+        """Plan where these servers go without the `lost` hosts. They get room in the order given."""
         ...
 
     def plan_rebalance(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:

@@ -98,7 +98,7 @@ class MemoryMarks:
         return sorted(self._pool.task_marks)
 
     async def write(self, mark: str, replaced: Sequence[str]) -> None:
-        """In the steps begin, answer; the replaced marks go after the answer."""
+        """Leave a mark, in the steps begin, answer. The replaced marks go after the answer."""
         await self._begin("write_mark", mark)
         self._pool.task_marks.add(mark)
         await self._step("write_mark", "answer", mark)
@@ -167,7 +167,7 @@ class MemoryHypervisor:
     # ------------------------------------------------------------------------------------------------------------ building
 
     async def create_server(self, spec: ServerSpec, host: str, progress: Progress = lambda done: None) -> VmFacts:
-        """In the steps vm, root, disks, nics, finish, answer."""
+        """Create the VM, in the steps vm, root, disks, nics, finish, answer."""
         verb, pool = "create_server", self._pool
         await self._begin(verb, spec.server_id)
         self._remove_older(spec, spec.build)
@@ -219,7 +219,7 @@ class MemoryHypervisor:
         return await self._answer(verb, spec.server_id, pool.vms[vm.uuid])
 
     async def destroy_server(self, server_id: str) -> None:
-        """In the steps cut, detach, snapshots, vm, disks, answer."""
+        """Destroy the VM and its own disks, in the steps cut, detach, snapshots, vm, disks, answer."""
         verb, pool = "destroy_server", self._pool
         await self._begin(verb, server_id)
         for vm in [vm for vm in pool.vms.values() if vm.server_id == server_id]:
@@ -285,7 +285,7 @@ class MemoryHypervisor:
         await self._answer("adopt_disk", disk_id, None)
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
-        """In the steps begin, answer."""
+        """Change the power state, in the steps begin, answer."""
         await self._begin("power", server_id)
         vm = self._need(server_id)
         target = _TARGETS[action]
@@ -313,7 +313,7 @@ class MemoryHypervisor:
     # ----------------------------------------------------------------------------------------------------------- snapshots
 
     async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None:
-        """At once, as a pool does. Volumes are left out."""
+        """Snapshot the server at once, as a pool does. Volumes are left out."""
         verb, pool = "snapshot_server", self._pool
         await self._begin(verb, server_id)
         vm = self._need(server_id)
@@ -354,7 +354,7 @@ class MemoryHypervisor:
     # --------------------------------------------------------------------------------------------------------------- disks
 
     async def create_disk(self, spec: DiskSpec, progress: Progress = lambda done: None) -> DiskFacts:
-        """In the steps made, answer."""
+        """Create the disk, in the steps made, answer."""
         await self._begin("create_disk", spec.disk_id)
         present = self._pool.disk_of(spec.disk_id)
         if present is not None and not present.unfinished:
@@ -455,7 +455,7 @@ class MemoryHypervisor:
     async def migrate(
         self, server_id: str, migration: Migration, progress: Progress = lambda done: None
     ) -> tuple[str, ...]:
-        """In the steps copy, switch, answer."""
+        """Move the server, in the steps copy, switch, answer."""
         await self._begin("migrate", server_id)
         vm = self._need(server_id)
         target = self._pool if migration.ticket is None else self._peers[migration.ticket.pool]
@@ -493,7 +493,7 @@ class MemoryHypervisor:
         self._pool.hosts[host] = replace(self._need_host(host), enabled=enabled)
 
     async def declare_dead(self, host: str) -> None:
-        """Its VMs count as halted."""
+        """Count a silent host's VMs as halted. Raises WrongState if it answers."""
         await self._begin("declare_dead", host)
         if self._need_host(host).live:
             raise WrongState(f"host {host} answers")
@@ -566,7 +566,7 @@ class MemoryHypervisor:
         del self._pool.vms[vm.uuid]
 
     def _check_free(self, uuid: str, disk_id: str) -> None:
-        """Raises Refused unless that disk can have that id."""
+        """Raise Refused unless that disk can have that id."""
         has, other = self._pool.disks[uuid].disk_id, self._pool.disk_of(disk_id)
         if has not in ("", disk_id) or (other is not None and other.uuid != uuid):
             raise Refused(f"disk {uuid} or the id {disk_id} is taken")

@@ -85,14 +85,14 @@ class MemoryPool:
         return copies
 
     def check_room(self, srs: Iterable[str], more_bytes: int) -> None:
-        """Raises NextSr if one of them is too full."""
+        """Raise NextSr if one of these SRs has no room for `more_bytes`."""
         for sr in srs:
             if self.sr_used(sr) + more_bytes > self.srs[sr].size_bytes:
                 self.overruns += 1
                 raise NextSr(f"SR {sr} is full", "SR_FULL")
 
     def kill_host(self, uuid: str) -> None:
-        """It stops. Its VMs count as running on it until it is declared dead, and its local SRs are out of reach."""
+        """Stop a host. Its VMs count as running on it until it is declared dead, and its local SRs are out of reach."""
         self.hosts[uuid] = replace(self.hosts[uuid], live=False)
         for sr in self.srs.values():
             self.srs[sr.uuid] = replace(sr, hosts=sr.hosts - {uuid})
@@ -192,7 +192,7 @@ def move_vm(source: MemoryPool, target: MemoryPool, vm: VmFacts, migration: Migr
 
 
 def _move_snapshot(source: MemoryPool, target: MemoryPool, snapshot: VmFacts, moving: dict[str, str]) -> None:
-    """With the server, its disks beside the server's."""
+    """Move a snapshot with its server, and put its disks beside the server's."""
     kept = []
     for attached in snapshot.disks:
         disk = source.disks.pop(attached.disk)

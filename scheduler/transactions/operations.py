@@ -167,7 +167,10 @@ def check_zone(transaction: TransactionContext, text: str) -> str:
 
 
 def known_zone(connection: Connection, text: str) -> str:
-    """As `check_zone`, where something is only looked up: by what is recorded. Empty for none. RequestError."""
+    """Check a zone's name against the recorded zones, for a look-up; `check_zone` is for the rest.
+
+    Return the name, which is empty for none. Raises RequestError.
+    """
     zone = parse_zone(text)
     if zone is None:
         return ""
@@ -271,7 +274,7 @@ def check_unmarked(noun: str, name: str, marked_status: str) -> None:
 
 
 def check_readable(connection: Connection, snapshot: SnapshotRecord) -> None:
-    """For a copy or backup of a volume's snapshot. WrongStateForThis, Busy."""
+    """Check that a volume's snapshot can be copied or backed up now. Raises WrongStateForThis, Busy."""
     check_unmarked("snapshot", snapshot.name, snapshot.marked_status)
     if (task := tasks.open_task(connection, snapshot.volume_id)) and task.kind == "volume-move":
         raise Busy(f"snapshot {snapshot.name} is moving with its volume; wait for task {task.id}")

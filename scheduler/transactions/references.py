@@ -226,7 +226,10 @@ def find_network(connection: Connection, name: str, project: str) -> NetworkReco
 
 
 def named_network(connection: Connection, name: str, project: str, *, pools_too: bool) -> NetworkRecord | None:
-    """As `find_network`. With `pools_too`, which is for the operator, None stands for a pool's own network of that name."""
+    """Find a network like `find_network`.
+
+    With `pools_too`, which is for the operator, None stands for a pool's own network of that name.
+    """
     try:
         return find_network(connection, name, project)
     except store.NoSuchRecord:
@@ -384,7 +387,7 @@ def _shares_a_device(connection: Connection, chosen: str) -> bool:
 
 
 def _ids_in(pool: PoolInventory) -> set[str]:
-    """Also those of copies, and of what has lost its record."""
+    """Return all ids that a pool uses, also those of copies and of what has lost its record."""
     of_vms = (each for vm in pool.vms for each in (vm.server_id, vm.snapshot_id, vm.copy_of))
     of_disks = (each for disk in pool.disks for each in (disk.disk_id, disk.server_id, disk.snapshot_of, disk.copy_of))
     return {*of_vms, *of_disks, *(network.network_id for network in pool.networks)}

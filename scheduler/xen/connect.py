@@ -11,7 +11,7 @@ from scheduler.xen.driver import XenPool
 
 
 def connect(record: PoolRecord, password: str, context: DriverContext) -> XenPool:
-    """Raises ValueError."""
+    """Make the driver for a pool's record. Raises ValueError."""
     return XenPool(pool_settings(record, password), context.cluster)
 
 

@@ -16,7 +16,7 @@ from scheduler.xensim.model.pool import Pool
 
 class Settles(Protocol):
     def settle(self) -> None:
-        """After anything that may have changed a pool: write it down and wake who waits for it."""
+        """Save the pools' state and wake those who wait for it. Call it after anything that may have changed a pool."""
         ...
 
 

@@ -92,7 +92,10 @@ class NetworkNamespace(Generic[W]):
 
 
 async def open_place(nursery: trio.Nursery, namespace: Namespace, folder: Path) -> Place:
-    """Its tasks run in `nursery` until `Place.nursery` is cancelled, or one of them fails."""
+    """Create a namespace's folder and nursery, and return them as a `Place`.
+
+    Its tasks run in `nursery` until `Place.nursery` is cancelled, or one of them fails.
+    """
 
     async def hold(task_status: trio.TaskStatus[trio.Nursery]) -> None:
         try:
@@ -145,7 +148,10 @@ def _is_connected(links: devices.Links, name: str, mtu: int) -> bool:
 
 
 async def set_up_leased(site: NetworkNamespace[Any], wanted: Leased) -> None:
-    """After its networks, which make its interfaces. One that is missing does not hold up the others."""
+    """Set up the addresses, neighbours, routes and parts of a router or load balancer.
+
+    Call it after its networks, which make its interfaces. One that is missing does not hold up the others.
+    """
     await _try_all(
         partial(interfaces.set_addresses, site.namespace, wanted.interfaces),
         site.part(Neighbours).set_entries,

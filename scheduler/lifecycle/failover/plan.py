@@ -26,7 +26,7 @@ RETRY_S_MAX: Final = 600.0
 
 @dataclass(frozen=True)
 class FailoverPlan:
-    """Where each server of the lost hosts goes, by server id.
+    """The fate of each server of the lost hosts, by server id.
 
     `targets` is in the order in which the servers got their room.
     """

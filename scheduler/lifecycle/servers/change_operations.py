@@ -67,7 +67,9 @@ def resize_server(
     or_hard: bool = False,
     traits: Mapping[str, Traits] | None = None,
 ) -> ServerAndTask:
-    """To a flavor, a root disk size, or both. Without a size, the disk grows to the flavor's if that is larger.
+    """Submit a resize to a flavor, a root disk size, or both.
+
+    Without a size, the disk grows to the flavor's if that is larger.
 
     `traits` are by pool id.
     """
@@ -195,7 +197,7 @@ def _exchanged(present: tuple[str, ...], old: tuple[str, ...], new: tuple[str, .
 def rename_server(
     transaction: TransactionContext, name: str, project: str, new_name: str, *, any_name: bool = False
 ) -> ServerAndTask:
-    """Raises NameTaken, unless it may have `any_name`."""
+    """Rename a server, and submit the task that renames its VM. Raises NameTaken, unless it may have `any_name`."""
     server = idle_server(transaction, name, project, rescued_too=True)
     if any_name:
         names = names_for(transaction.connection, ServerRecord, server.id, new_name, project=server.project)

@@ -151,8 +151,7 @@ def migrate_server(
     storage: str = "",
     only_volume: str = "",
 ) -> tuple[ServerRecord, TaskRecord]:
-    """Submit a migration to one of these hosts (ids), into this zone, or to any other host. `storage` converts its disks.
-    """
+    """Submit a migration to one of these hosts (ids), into this zone, or to any other host. `storage` converts its disks."""
     server = idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     if server.host_id in to_hosts and len(to_hosts) == 1:
         hint = "; its disks are converted while it moves to another one" if storage else ""

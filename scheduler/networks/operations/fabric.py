@@ -8,7 +8,7 @@ from scheduler.pools.links import PoolLink, Pools
 
 
 def cluster_fabric(pools: Pools) -> Fabric | None:
-    """None in a cluster without libvirt hosts."""
+    """Return the fabric of the cluster's libvirt hosts, or None if it has none."""
     return next(filter(None, (fabric_of(link.hypervisor) for link in pools.links.values())), None)
 
 

@@ -45,7 +45,7 @@ ROUTES_MAX: Final = 1000
 
 
 def require_on_hosts(router: RouterRecord, feature: str) -> None:
-    """Raises RequestError for a router VM."""
+    """Raise RequestError for a router VM, because only routers on libvirt hosts have `feature`."""
     if not router.on_hosts:
         raise RequestError(f"router {router.name} is a VM, and only routers on libvirt hosts have {feature}")
 
@@ -157,7 +157,7 @@ def _next_to(own: Iterable[FixedIp], address: str) -> FixedIp | None:
 
 
 def check_interface_count(router: RouterRecord, count: int) -> None:
-    """Raises InUse."""
+    """Raise InUse if `count` is more interfaces than a router may have."""
     if count > INTERFACES_MAX:
         raise InUse(f"router {router.name} has {INTERFACES_MAX} interfaces, which is the limit")
 

@@ -80,7 +80,7 @@ def annotate(connection: Connection, record: R, notes: Notes) -> R:
 
 
 def rename(connection: Connection, record: N, name: str | None) -> N:
-    """To any name, as in `scheduler.transactions.display_names`. None keeps the name. RequestError."""
+    """Give a record any name, as in `scheduler.transactions.display_names`. None keeps the name. Raises RequestError."""
     if name is None:
         return record
     names = names_for(connection, type(record), record.id, name, project=record.project)

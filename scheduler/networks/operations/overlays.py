@@ -25,14 +25,17 @@ VNI_FIRST: Final = 1 << 16
 
 
 def free_vni(random_id: str, taken: Collection[int]) -> int:
-    """As random as the id. A host that was away then does not take a new network for a deleted one."""
+    """Choose a VNI that is not taken, and is as random as the id.
+
+    A host that was away then does not take a new network for a deleted one.
+    """
     count = VNI_MAX + 1 - VNI_FIRST
     start = int.from_bytes(hashlib.sha256(random_id.encode()).digest()[:8], "big")
     return next(vni for step in range(count) if (vni := VNI_FIRST + (start + step) % count) not in taken)
 
 
 def require_libvirt_hosts(pools: Pools) -> None:
-    """Raises RequestError in a cluster without any."""
+    """Raise RequestError in a cluster without libvirt hosts."""
     if cluster_fabric(pools) is None:
         raise RequestError(
             "an overlay needs libvirt hosts, and this cluster has none; use one of these kinds: vlan, flat"

@@ -21,7 +21,7 @@ from scheduler.records.types import PoolRecord
 
 
 def is_plain_bridge(connection: Connection, network: NetworkRecord) -> bool:
-    """False in a cluster without libvirt hosts."""
+    """Return whether the network's NICs sit directly on a bridge of the libvirt hosts. It is false without such hosts."""
     return any(_is_plain_in(pool, pool.networks, network) for pool in store.all_of(connection, PoolRecord))
 
 

@@ -30,7 +30,10 @@ class WantedPair:
 
 
 def parse_pairs(port: PortRecord, wanted: Sequence[WantedPair]) -> tuple[tuple[str, str], ...]:
-    """As a record has them. An address stays an address, because clients compare what they read. RequestError."""
+    """Check allowed address pairs, and return them as a port's record has them.
+
+    An address stays an address, because clients compare what they read. Raises RequestError.
+    """
     if len(wanted) > PAIRS_MAX:
         raise RequestError(f"a port has at most {PAIRS_MAX} allowed address pairs; use a CIDR")
     pairs = tuple((parse_mac(each.mac or port.mac), _addresses(each.address.strip())) for each in wanted)

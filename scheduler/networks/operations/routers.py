@@ -203,7 +203,7 @@ def inner_network(connection: Connection, router: RouterRecord, network_id: str)
 
 
 def take_port(connection: Connection, router: RouterRecord, port: PortRecord) -> None:
-    """As in Neutron, the port is the router's from now on, and is deleted when it leaves the router."""
+    """Give an existing port to the router. As in Neutron, it is then deleted when it leaves the router."""
     position = max((each.position + 1 for each in ports.ports_of(connection, router.id)), default=0)
     values = {"standalone": False, "group_ids": (), "address_pairs": (), "qos_policy_id": "", "device_owner": ""}
     store.change(connection, PortRecord, port.id, server_id=router.id, position=position, **values)

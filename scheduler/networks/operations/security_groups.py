@@ -45,7 +45,10 @@ def create_group(transaction: TransactionContext, name: str, project: str, *, id
 
 
 def rename(connection: Connection, group: SecurityGroupRecord, name: str) -> SecurityGroupRecord:
-    """To any name, as in `scheduler.transactions.display_names`. The caller holds the lock. RequestError."""
+    """Give a security group any name, as in `scheduler.transactions.display_names`.
+
+    The caller holds the lock. Raises RequestError.
+    """
     if name == displayed(group):
         return group
     if DEFAULT_GROUP in (group.name, name):
@@ -113,7 +116,10 @@ def add_rules(
     ids: Sequence[str] = (),
     removed: Sequence[str] = (),
 ) -> list[RuleRecord]:
-    """As `add_rule`. XCP-ng's limits judge the rules together, so their order does not matter."""
+    """Remove the rules in `removed`, and add several like `add_rule`.
+
+    XCP-ng's limits judge the rules together, so their order does not matter.
+    """
     connection = transaction.connection
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)

@@ -44,7 +44,7 @@ class PoolSettings:
 def create(
     connection: Connection, pool_id: str, name: str, project: str, wanted: PoolSettings, *, shared: bool
 ) -> SubnetPoolRecord:
-    """Raises RequestError, QuotaExceeded."""
+    """Record a new subnet pool, and return it. Raises RequestError, QuotaExceeded."""
     prefixes = _merged(wanted.prefixes or ())
     shortest, longest = _USUAL_LENGTHS[prefixes[0].version]
     pool = SubnetPoolRecord(
@@ -63,7 +63,7 @@ def create(
 
 
 def change(connection: Connection, pool: SubnetPoolRecord, wanted: PoolSettings) -> SubnetPoolRecord:
-    """Raises RequestError."""
+    """Change a subnet pool's settings, and return it. Its prefixes can only grow. Raises RequestError."""
     if wanted.prefixes is not None:
         prefixes = _merged(wanted.prefixes)
         if lost := [each for each in pool.prefixes if not _is_within(ip_network(each), prefixes)]:
@@ -81,7 +81,7 @@ def change(connection: Connection, pool: SubnetPoolRecord, wanted: PoolSettings)
 
 
 def delete(connection: Connection, pool: SubnetPoolRecord) -> None:
-    """Raises InUse."""
+    """Delete a subnet pool. Raises InUse while it has subnets."""
     if count := store.count_of(connection, SubnetRecord, subnet_pool_id=pool.id):
         raise InUse(f"subnet pool {pool.name or pool.id} has {count} subnets; delete them first")
     store.remove(connection, SubnetPoolRecord, pool.id)

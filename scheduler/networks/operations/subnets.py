@@ -118,7 +118,7 @@ class NewSubnet:
 
 @dataclass(frozen=True, slots=True)
 class SubnetChange:
-    """As in `NewSubnet`, but None stays as it is."""
+    """New settings for a subnet, as in `NewSubnet`. A setting that is None stays as it is."""
 
     gateway: str | None = None
     range_start: str | None = None
@@ -137,7 +137,7 @@ S = TypeVar("S", NewSubnet, SubnetChange)
 
 
 def with_ranges(wanted: S, ranges: Sequence[tuple[str, str]] | None) -> S:
-    """With exactly these allocation ranges; None is the whole block. RequestError."""
+    """Return the request with exactly these allocation ranges; None is the whole block. Raises RequestError."""
     if ranges is None:
         return replace(wanted, range_start="", range_end="", more_ranges=(), exact_ranges=False)
     if not ranges:
@@ -149,7 +149,7 @@ def with_ranges(wanted: S, ranges: Sequence[tuple[str, str]] | None) -> S:
 
 
 def check_network_name(name: str) -> None:
-    """Raises RequestError."""
+    """Raise RequestError unless a network can have this name."""
     if "=" in check_name("network", name):
         raise RequestError(f"network name {name!r} has an equals sign, which --network uses for a fixed address")
 
@@ -197,7 +197,7 @@ def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) ->
 
 
 def check_mtu(mtu: int) -> None:
-    """Raises RequestError."""
+    """Raise RequestError unless the MTU is within the limits."""
     if not MTU_MIN <= mtu <= MTU_MAX:
         raise RequestError(f"MTU {mtu} is outside {MTU_MIN}..{MTU_MAX}")
 

@@ -41,7 +41,10 @@ def build_plan(records: PlanRecords, site: PlanSettings) -> BuiltPlan:
 def rebuild_plan(
     records: PlanRecords, site: PlanSettings, old_records: PlanRecords, old_site: PlanSettings, old: BuiltPlan
 ) -> BuiltPlan:
-    """Like `build_plan`. Networks and metadata are built again only where a port or a server has changed."""
+    """Build the plan like `build_plan`, reusing the old one.
+
+    Networks and metadata are built again only where a port or a server has changed.
+    """
     if old.problems or _common_to_ports(records, site) != _common_to_ports(old_records, old_site):
         return build_plan(records, site)
     before, after = old_records.layout.ports, records.layout.ports

@@ -40,7 +40,10 @@ def host_names(ports: Sequence[Port], servers: Mapping[str, ServedServer]) -> di
 
 
 def metadata_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) -> Iterable[Metadata]:
-    """None without a metadata service. If they are too large together, the projects with most lose their largest."""
+    """Yield each server's metadata documents; none without a metadata service.
+
+    If they are too large together, the projects with most lose their largest.
+    """
 
     def part(server: ServedServer) -> Metadata:
         ports = tuple(records.layout.ports.get(server.id, ()))
@@ -63,7 +66,7 @@ def metadata_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals)
 
 
 def _in_fair_order(parts: Iterable[Metadata], servers: Mapping[str, ServedServer]) -> list[Metadata]:
-    """By what each one's project has once it gets this one and all its smaller ones."""
+    """Sort the parts by how many bytes each one's project has once it gets this one and all its smaller ones."""
     used_bytes: Counter[str] = Counter()
     ranked = []
     for part in sorted(parts, key=size_bytes):

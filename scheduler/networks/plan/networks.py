@@ -62,7 +62,7 @@ def network_parts(
 
 
 def subnet_part(records: PlanRecords, subnet: SubnetRecord) -> Subnet:
-    """Raises ValueError."""
+    """Convert a subnet's record to its value in the plan. Raises ValueError."""
     return Subnet(
         subnet.cidr,
         subnet.gateway,

@@ -38,7 +38,7 @@ _RANK: Final = attrgetter("record.position", "record.name", "record.id")
 
 
 class PlanReader:
-    """Its transactions must write nothing."""
+    """Reads the plan's records, and each later time only what has changed. Its transactions must write nothing."""
 
     def __init__(self) -> None:
         tables = store.TABLES
@@ -68,7 +68,7 @@ class PlanReader:
         return records
 
     def _updated(self, connection: Connection, last: PlanRecords, changed: Changed) -> PlanRecords | None:
-        """None if everything must be read."""
+        """Return `last` with the changed records read again, or None if everything must be read."""
         services = read_services(connection)
         if services != last.services or changed["reported_zones.id"]:
             return None

@@ -23,7 +23,7 @@ from scheduler.records.network.qos import BandwidthLimitRecord
 
 @dataclass(frozen=True, slots=True)
 class PlanRecords:
-    """From the database. `subnets` are by network id."""
+    """The records that the plan is built from. `subnets` are by network id."""
 
     layout: Layout
     networks: Sequence[NetworkRecord]
@@ -41,7 +41,10 @@ class PlanRecords:
 
 @dataclass(frozen=True, slots=True)
 class PlanSettings:
-    """From the settings and the hosts' reports. `bridges` has the bridge that each `pool_network` stands for."""
+    """What the plan takes from the settings and the hosts' reports.
+
+    `bridges` has the bridge that each `pool_network` stands for.
+    """
 
     cluster: Cluster
     bridges: Mapping[str, str]
@@ -50,7 +53,7 @@ class PlanSettings:
 
 
 def read_records(connection: Connection) -> PlanRecords:
-    """With one query a table, and a few for each load balancer."""
+    """Read all the plan's records, with one query a table, and a few for each load balancer."""
     lock(connection)
     services = read_services(connection)
     return records_around(connection, read_layout(connection), services, read_servers(connection, services))

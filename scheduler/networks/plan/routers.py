@@ -51,7 +51,7 @@ def _interface(port: Port) -> Interface:
 
 
 def _inside(records: PlanRecords, port: Port) -> Interface:
-    """It advertises on the IPv6 subnets with DHCP whose gateway it is."""
+    """Return a router's inside interface for that port. It advertises on the IPv6 subnets with DHCP whose gateway it is."""
     subnets = (
         each.subnet for each in port.fixed if version_of(each.address) == 6 and each.address == each.subnet.gateway
     )

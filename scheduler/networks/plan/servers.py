@@ -56,7 +56,7 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
 def read_some_servers(
     connection: Connection, services: GuestServices, ids: Collection[str]
 ) -> Mapping[str, ServedServer]:
-    """Those of `read_servers` that have one of these ids."""
+    """Read those servers of `read_servers` that have one of these ids."""
     return _servers(connection, services, list(_SOME.rows(connection, ids)))[0] if services.addresses else {}
 
 

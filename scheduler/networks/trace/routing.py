@@ -20,7 +20,10 @@ class Hop:
 
 
 def guest_routing(ports: Iterable[tuple[Network, Port]]) -> tuple[list[Interface], list[Route]]:
-    """As DHCP and the config drive set up a guest with these ports. The first gateway is the default."""
+    """Return the interfaces and routes that DHCP and the config drive give a guest with these ports.
+
+    The first gateway is the default.
+    """
     interfaces, routes = [], []
     for network, port in ports:
         own = [(each, subnet) for each in port.addresses for subnet in network.subnets if is_in(each, subnet.cidr)]
@@ -35,7 +38,10 @@ def guest_routing(ports: Iterable[tuple[Network, Port]]) -> tuple[list[Interface
 def next_hop(
     networks: Mapping[str, Network], interfaces: Sequence[Interface], routes: Iterable[Route], destination: str
 ) -> Hop | None:
-    """By the longest prefix. An interface's own subnet comes before a route, and an earlier route before a later one."""
+    """Return the next hop to the destination by the longest prefix, or None without a route.
+
+    An interface's own subnet comes before a route, and an earlier route before a later one.
+    """
 
     def neighbours(address: str) -> Iterator[tuple[str, Hop]]:
         for interface in interfaces:
@@ -60,7 +66,7 @@ def addresses_of(router: Router, mac: str = "") -> set[str]:
 
 
 def check_source(router: Router, subject: str, mac: str, packet: Packet) -> None:
-    """Raises Ended if the router drops a packet that arrives on the interface with that MAC."""
+    """Raise Ended if the router drops a packet that arrives on the interface with that MAC."""
     subnets = [cidr for each in router.inside for cidr in each.addresses]
     if router.outside is not None and mac == router.outside.mac:
         if any(is_in(packet.source, each) for each in subnets):
@@ -74,7 +80,7 @@ def check_source(router: Router, subject: str, mac: str, packet: Packet) -> None
 
 
 def with_fixed_destination(router: Router, packet: Packet) -> Packet:
-    """After the translation of a floating address or a forwarded port, if there is one."""
+    """Return the packet after the translation of a floating address or a forwarded port, if there is one."""
     for each in (each for each in router.translations if each.floating == packet.destination):
         ports = dict(each.ports()) if each.protocol == packet.protocol else {}
         if not each.protocol or packet.port in ports:
@@ -83,7 +89,10 @@ def with_fixed_destination(router: Router, packet: Packet) -> Packet:
 
 
 def with_outside_source(router: Router, packet: Packet, *, always: bool) -> Packet:
-    """From the sender's floating address, or else from the router's own if it has source NAT or `always` is set."""
+    """Return the packet with its source translated.
+
+    That is the sender's floating address, or else the router's own if it has source NAT or `always` is set.
+    """
     floating = [each.floating for each in router.translations if not each.protocol and each.fixed == packet.source]
     cidrs = router.outside.addresses if router.outside is not None and (router.snat or always) else ()
     own = [each.partition("/")[0] for each in cidrs if version_of(each) == 4]

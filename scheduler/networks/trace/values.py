@@ -63,7 +63,7 @@ class Packet:
 
     @property
     def service(self) -> str:
-        """As in `tcp port 22`."""
+        """The protocol and port in words, such as `tcp port 22` or `ping`."""
         return "ping" if self.protocol == "icmp" else f"{self.protocol} port {self.port}"
 
 
@@ -95,7 +95,7 @@ class Ended(Exception):
 
 
 def is_in(address: str, cidr: str) -> bool:
-    """False for another IP version."""
+    """Return whether the address is in the CIDR. It is not if their IP versions differ."""
     return ip_address(address) in ip_network(cidr, strict=False)
 
 

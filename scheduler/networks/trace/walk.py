@@ -22,7 +22,7 @@ MEMBERS_MAX: Final = 20
 
 
 def trace(scene: Scene, macs: Sequence[str], packet: Packet) -> Trace:
-    """From the server that has the ports with these MACs, in their order. They are in the plan."""
+    """Trace a packet from the server that has the ports with these MACs, in their order. The ports must be in the plan."""
     ports = {port.mac: (network, port) for network in scene.plan.networks.values() for port in network.ports}
     return _Walk(scene, ports, 0).run(macs, packet)
 
@@ -99,7 +99,7 @@ class _Walk:
         return f"it has no IPv{packet.version} address"
 
     def _ask_service(self, macs: Sequence[str], packet: Packet) -> None:
-        """Raises Ended if the packet is for the DNS or metadata service of one of these ports."""
+        """Raise Ended if the packet is for the DNS or metadata service of one of these ports."""
         for network, port in map(self.ports.__getitem__, macs):
             for subnet in (each for each in network.subnets if each.service_address and port.up):
                 is_metadata = packet.destination == self.plan.cluster.metadata_address and packet.version == 4
@@ -112,7 +112,7 @@ class _Walk:
                     raise Ended(subject, f"{packet.destination} is its {name} service, which has no {packet.service}")
 
     def _carry(self, hop: Hop, packet: Packet, *, is_answer: bool) -> tuple[tuple[Network, Port], Packet]:
-        """Through all routers: the port at which the packet ends, and the packet as it arrives there."""
+        """Carry a packet through all routers. Return the port at which it ends, and the packet as it arrives there."""
         for _ in range(HOPS_MAX):
             network, sender = self.ports[hop.mac]
             if not is_answer:
@@ -131,7 +131,7 @@ class _Walk:
         raise Ended(subject, f"the routes to {packet.destination} form a loop")
 
     def _require_open(self, network: Network, sender: Port, packet: Packet) -> None:
-        """Raises Ended if a router or load balancer sends to a closed port of a node."""
+        """Raise Ended if a router or load balancer sends to a closed port of a node."""
         nodes = self.plan.cluster.node_filter
         is_guarded = sender.owner_id in self.plan.routers or sender.owner_id in self.plan.balancers
         if nodes and is_guarded and nodes.blocks(network.id, packet.destination, packet.protocol, packet.port):

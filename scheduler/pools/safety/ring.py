@@ -166,7 +166,10 @@ def ring_health(
 
 
 def loss_of(pool: PoolDisks, disks: Sequence[RingDisk], hosts: Collection[str]) -> Loss:
-    """Without the hosts of these names. Copies that are missing already count too."""
+    """Return what the ring's disks would suffer without the hosts of these names.
+
+    Copies that are missing already count too.
+    """
     if pool.is_stale:
         return Loss(False, ("the state of the ring disks is unknown",))
     gone: list[RingDisk] = []

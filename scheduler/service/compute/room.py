@@ -164,7 +164,7 @@ def _over_claimed(context: Context, project: str, wanted: Sequence[Wanted]) -> I
 
 
 def _addition(wanted: Wanted) -> dict[str, int]:
-    """By the names of claimed quotas."""
+    """Return what the request adds to its project's usage, by the names of claimed quotas."""
     if isinstance(wanted, VolumeRequest):
         return {"volumes": 1, "disk_bytes": wanted.disk.size_bytes}
     if isinstance(wanted, Growth):

@@ -234,7 +234,10 @@ def _record(
 
 
 async def _check_room(context: Context, server: ServerRecord, build: BuildData, networks: list[NetworkRecord]) -> None:
-    """Raises QuotaExceeded, NoValidHost, Unenforceable."""
+    """Check that the project's quota and some host have room for the server.
+
+    Raises QuotaExceeded, NoValidHost, Unenforceable.
+    """
     tools = context.tools
     unfit = hosts_without_hardware(tools.pools, server.options) | await network_hosts.unfit_hosts(tools.pools, networks)
     network_hosts.require_one(build.only_hosts, unfit)

@@ -165,7 +165,10 @@ async def offering_hosts(context: Context, wanted: NewServer) -> tuple[frozenset
 
 
 async def checked_server(context: Context, wanted: NewServer) -> NewServer:
-    """With its defaults. An imported template is an image, and comes before a pool's template of its name."""
+    """Check a request for a server, and return it with its defaults.
+
+    An imported template is an image, and comes before a pool's template of its name.
+    """
     if not wanted.flavor:
         raise RequestError("a server needs a flavor")
     operations.check_id(wanted.id)
@@ -199,7 +202,10 @@ async def explain_placement(request: ExplainPlacement, context: Context) -> Plac
 
 
 async def placement_report(context: Context, wanted: NewServer) -> PlacementReport:
-    """It names all hosts: the operation decides what of it the caller may see."""
+    """Explain where a new server would go, and why not elsewhere.
+
+    It names all hosts: the operation decides what of it the caller may see.
+    """
     wanted = await checked_server(context, wanted)
     controller = context.controller
     offering, unfit = await offering_hosts(context, wanted)

@@ -71,7 +71,10 @@ def _checked(context: Context, connection: Connection, image: ImageRecord, wante
 
 
 def _takes_a_file(image: ImageRecord) -> bool:
-    """Also during an upload: a client that has lost its connection starts another before the first has timed out."""
+    """Return whether the image accepts an upload.
+
+    It also does during one: a client that has lost its connection starts another before the first has timed out.
+    """
     return image.state is ImageState.QUEUED and image.transfer in (Transfer.NONE, Transfer.SAVING)
 
 

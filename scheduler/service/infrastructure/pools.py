@@ -92,7 +92,10 @@ def _no_login(url: str) -> RequestError:
 
 
 def _checked_verify(verify: str) -> str:
-    """As it is stored: fingerprints without openssl's labels. One option may hold several lines. RequestError."""
+    """Check a pool's `verify` setting, and return it as it is stored: fingerprints without openssl's labels.
+
+    One option may hold several lines. Raises RequestError.
+    """
     kind, _, value = verify.partition(":")
     if kind != "pin":
         return verify
@@ -204,7 +207,7 @@ async def _tried_login(request: SetPool, context: Context) -> _Login:
 
 
 def _stored_login(request: SetPool, connection: Connection, secrets: PoolSecrets) -> _Login:
-    """With the new password, if there is one: the old one may be unreadable."""
+    """Read a pool's stored login, with the request's password if it has one: the old one may be unreadable."""
     pool = store.named(connection, PoolRecord, request.name, lock=True)
     if is_own_nodes(pool.url):
         raise _no_login(pool.url) if request.url is None else RequestError(f"the URL of {pool.url} cannot change")
@@ -238,7 +241,10 @@ def _is_plain(url: str) -> bool:
 
 
 async def _is_same_pool(context: Context, old: _Login, found: PoolInventory) -> bool:
-    """By its uuid. Where an earlier version added the pool and it has not answered since, by its hosts."""
+    """Return whether `found` is the recorded pool.
+
+    Its uuid decides. Where an earlier version added the pool and it has not answered since, its hosts do.
+    """
     if old.known.pool:
         return old.known.pool == found.pool
     hosts = await context.read(lambda c: store.all_of(c, HostRecord, pool_id=old.record.id))

@@ -146,7 +146,10 @@ async def prepare_project_network(
 async def _prepare(
     context: Context, request: CreateNetwork | CreateProjectNetwork, wanted: NewNetwork, vlans: range | None = None
 ) -> Callable[[TransactionContext], NetworkDetails]:
-    """With `vlans`, the tag is chosen from them. Tag and VNI are chosen in the transaction that records them."""
+    """Check a new network against the pools, and return the transaction that records it.
+
+    With `vlans`, the tag is chosen from them. Tag and VNI are chosen in the transaction that records them.
+    """
     tools, project = context.tools, request.project
     random_id = tools.new_id()  # a VNI that followed from a chosen id could be that of a deleted network
     network_id = request.id or random_id

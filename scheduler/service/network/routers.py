@@ -120,7 +120,7 @@ def router_reader(context: Context, ids: Collection[str]) -> Callable[[Connectio
 
 
 async def _details(context: Context, ids: Sequence[str]) -> list[RouterDetails]:
-    """Those of these routers that still exist."""
+    """Return the details of those of these routers that still exist."""
     read = router_reader(context, ids)
     return await context.read(lambda c: [each for key in ids for each in read(c, read_router_layout(c, key)).values()])
 
@@ -222,7 +222,7 @@ async def _runs_on_hosts(request: CreateRouter, context: Context) -> bool:
 
 
 def _networks(request: CreateRouter, connection: Connection) -> tuple[list[NetworkRecord], list[NetworkRecord]]:
-    """Those that the request names, and those that the router is likely to be on.
+    """Return the networks that the request names, and those that the router is likely to be on.
 
     OpenStack's clients add subnets later. If all the project's networks are overlays, those subnets are on one.
     """

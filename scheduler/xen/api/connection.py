@@ -106,7 +106,7 @@ class HostConnection(http.client.HTTPConnection):
             self._arm()
 
     def remaining_s(self) -> float:
-        """Until the deadline. Raises TimeoutError when there is nothing left."""
+        """Return the seconds until the deadline. Raises TimeoutError when there is nothing left."""
         left = self._deadline - time.monotonic()
         if left <= 0 or self._aborted:
             raise TimeoutError("the call timed out")
@@ -117,7 +117,7 @@ class HostConnection(http.client.HTTPConnection):
         self._line.settimeout(self.remaining_s())
 
     def connect(self) -> None:
-        """Raises PoolUnreachable, CertificateRefused."""
+        """Open the connection, and verify the host. Raises PoolUnreachable, CertificateRefused."""
         self._trust.check_scheme(self._address)
         try:
             self._open(self._trust.context)
@@ -160,7 +160,7 @@ class HostConnection(http.client.HTTPConnection):
         return not poll.poll(0)
 
     def abort(self) -> None:
-        """From any thread: whatever waits on this connection fails now."""
+        """Make whatever waits on this connection fail now. Any thread may call it."""
         self._aborted = True
         held = self._line
         if held is not None:
@@ -208,7 +208,7 @@ class RpcTransport(xmlrpc.client.Transport):
         self._deadline = deadline
 
     def abort(self) -> None:
-        """From any thread: end the call that is under way."""
+        """End the call that is under way. Any thread may call it."""
         self._aborted = True
         held = self._held
         if held is not None:

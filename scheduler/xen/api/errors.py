@@ -72,11 +72,11 @@ class BadArgument(Refused):
 
 
 class Unsupported(Refused):
-    """This pool's version, or this kind of object, does not know the operation."""
+    """The pool's version, or this kind of object, does not know the operation."""
 
 
 class WrongMaster(Unreachable):
-    """This host is not the pool's master; `master` is. Log in there: the call was not done."""
+    """The host is not the pool's master; `master` is. Log in there: the call was not done."""
 
     def __init__(self, message: str, code: str = "", master: str = "") -> None:
         super().__init__(message, code)

@@ -109,7 +109,7 @@ class Whereabouts:
             return list(self._known)
 
     def is_master(self, address: Address) -> None:
-        """This one took a login."""
+        """Note that this address took a login, so that it is tried first."""
         with self._lock:
             if address in self._known:
                 self._known.remove(address)
@@ -200,7 +200,7 @@ class Worker:
         return self._session is not None
 
     def handle(self) -> tuple[Address, str]:
-        """Where this worker is logged in, and the session. Only after a call."""
+        """Return where this worker is logged in, and its session. Call it only after a call to the pool."""
         assert self._address is not None
         assert self._session is not None
         return self._address, str(self._session.handle)
@@ -219,7 +219,7 @@ class Worker:
         self.forget()
 
     def abort(self) -> None:
-        """From any thread: end the call that is under way, for good."""
+        """End the call that is under way, for good. Any thread may call it."""
         self._aborted = True
         transport = self._transport
         if transport is not None:
@@ -343,7 +343,10 @@ class PoolSession:
     """Calls to one pool, from trio. Any number of tasks may use it at once; `settings.sessions` calls are under way."""
 
     def __init__(self, settings: PoolSettings) -> None:
-        """Does no I/O; reads the CA file, and raises CertificateRefused if that cannot be used."""
+        """Prepare the session without connecting.
+
+        It reads the CA file, and raises CertificateRefused if that cannot be used.
+        """
         self.settings = settings
         self.whereabouts = Whereabouts(settings.addresses)
         self.context = trust(settings)
@@ -404,7 +407,7 @@ class PoolSession:
         return await self._attempt(self._current(worker), method, plain, timeout_s, self._events_limit)
 
     async def login(self) -> tuple[Address, str]:
-        """Where the master is, and a session there, for raw HTTP. The session is a secret."""
+        """Return the master's address and a session there, for raw HTTP. The session is a secret."""
         return (await self.call_with_login("pool.get_all"))[:2]
 
     async def close(self) -> None:

@@ -50,7 +50,7 @@ Ended = Callable[[str, float], Awaitable[Mapping[str, Any] | None]]
 
 
 async def unknown(_task: str, _seconds: float) -> None:
-    """Without events, only a poll can tell."""
+    """Return None at once: without events, only a poll can tell how a task has ended."""
 
 
 def nothing(_done: float) -> None:

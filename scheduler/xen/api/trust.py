@@ -40,7 +40,7 @@ class Trust:
         return self.settings.verify and all(address.scheme == "https" for address in self.settings.addresses)
 
     def check_scheme(self, address: Address) -> None:
-        """Raises CertificateRefused for plain HTTP in a pool that is verified."""
+        """Raise CertificateRefused for plain HTTP in a pool that is verified."""
         if self.is_verifying and address.scheme != "https":
             raise CertificateRefused(f"pool {self.settings.name}: {address} has no certificate to verify")
 
@@ -54,7 +54,10 @@ class Trust:
         ) from None
 
     def check(self, address: Address, context: ssl.SSLContext, certificate: bytes | None) -> None:
-        """After a handshake with `context`, and before anything is sent. Raises CertificateRefused."""
+        """Raise CertificateRefused if the certificate must be pinned and its fingerprint is unknown.
+
+        Call it after a handshake with `context`, and before anything is sent.
+        """
         settings = self.settings
         if not settings.verify or not (settings.fingerprints or context.verify_mode == ssl.CERT_NONE):
             return

@@ -69,7 +69,7 @@ def _version(host: Record) -> str:
 
 
 def roles(session: Record, pool: str) -> Iterator[Finding]:
-    """From the record of our own session."""
+    """Yield a finding for each role that we need, from the record of our own session."""
     if session.get("is_local_superuser") is True:
         yield Finding("roles", "user", Status.OK, "the local superuser, who may do everything")
         return

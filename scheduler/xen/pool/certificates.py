@@ -69,7 +69,7 @@ class Certificates:
         return ref not in self._asked_at or self._asked_at[ref] != host.get("certificates")
 
     def is_due(self, ref: str) -> bool:
-        """Like `is_stale`, unless that failed a short while ago."""
+        """Return whether to fetch a host's certificate now: it is stale, and no attempt has failed a short while ago."""
         return self.is_stale(ref) and trio.current_time() - self._failures.get(ref, (-math.inf, ""))[0] > RETRY_S
 
     def note_on(self, ref: str) -> str:

@@ -82,7 +82,7 @@ class Context:
         return found[::-1]
 
     def assert_no_rivals(self, cache: Owned, server_id: str) -> None:
-        """Before a server's VM goes away: a copy of it that stays must not be taken for it. Raises WrongState."""
+        """Raise WrongState if a server has a copy that could be taken for its VM. Call it before that VM goes away."""
         if rivals := cache.rivals.get(server_id):
             raise WrongState(
                 f"pool {self.name}: VMs {' and '.join(rivals)} may each be what a build of server {server_id} has made;"

@@ -122,7 +122,7 @@ def control_domain_bytes(cache: PoolCache, host: str) -> int:
 
 
 def promised_bytes(cache: PoolCache) -> Counter[str]:
-    """By host reference, what `host.compute_free_memory` subtracts for the VMs on the host or on their way to it."""
+    """Return, by host reference, what `host.compute_free_memory` subtracts for the VMs on the host or on their way to it."""
     promised: Counter[str] = Counter()
     for vm in cache.table("VM").values():
         for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} - {"", NULL}:

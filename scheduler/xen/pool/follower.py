@@ -211,7 +211,7 @@ class Follower:
             return await connect()
 
     def check_master(self) -> None:
-        """Raises PoolUnreachable or CertificateRefused if the master has failed its probes, and not answered since."""
+        """Raise PoolUnreachable or CertificateRefused if the master has failed its probes, and not answered since."""
         for pool in self.cache.table("pool").values():
             master = str(pool.get("master"))
             silences = self._silences.get(master, 0)
@@ -403,7 +403,7 @@ class Follower:
 
 
 class Together:
-    """Does for all who ask at the same time what one would do: who asks while it is done waits for the next time."""
+    """Runs one action once for all who ask at the same time. Whoever asks while it runs waits for the next run."""
 
     def __init__(self, act: Callable[[], Awaitable[None]]) -> None:
         self._act = act

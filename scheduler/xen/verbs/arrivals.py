@@ -61,12 +61,12 @@ class Arrivals:
                 await context.sign("VDI", text(vbd, "VDI"), wanted)
 
     async def write_migration_state(self, cache: PoolCache, ref: str, vm: Record) -> None:
-        """Before a VM leaves this pool."""
+        """Save a VM's power state and its disks' tags in a tag of the VM. Call it before the VM leaves this pool."""
         state = json.dumps({"state": text(vm, "power_state"), "disks": self.disk_tags(cache, vm)})
         await self._context.put_tags("VM", ref, {tags.MIGRATION_STATE: f"{pool_uuid(cache)} {state}"})
 
     async def remove_migration_state(self, ref: str) -> None:
-        """Once the move is complete, or has failed."""
+        """Remove the tag that `write_migration_state` wrote, once the move is complete or has failed."""
         await self._context.put_tags("VM", ref, {}, drop=(tags.MIGRATION_STATE,))
 
     async def complete(self, cache: PoolCache) -> bool:

@@ -80,7 +80,10 @@ class Backups:
         return ""
 
     async def _uses_tls(self, cache: PoolCache) -> bool:
-        """Raises Refused without NBD. A session that HTTPS protects is not sent over plain NBD."""
+        """Return whether NBD goes over TLS in this pool.
+
+        Raises Refused without NBD. A session that HTTPS protects is not sent over plain NBD.
+        """
         purposes = _purposes(cache)
         if "nbd" in purposes:
             return True

@@ -247,7 +247,10 @@ class Building:
         return {text(vif, "device") for vif in cache.table("VIF").values() if text(vif, "VM") == vm}
 
     async def _fill(self, vm: str, spec: ServerSpec, srs: dict[str, str], made: list[str], progress: Progress) -> None:
-        """Its disks: those that came with the template are taken over, the others made, and noted in `made`."""
+        """Give a new VM its disks.
+
+        Those that came with the template are taken over; the others are made, and noted in `made`.
+        """
         wanted: list[DiskSpec] = [spec.root, *spec.disks]
         inherited = await self._own_disks(vm) if spec.template else []
         if inherited:

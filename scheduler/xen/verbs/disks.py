@@ -53,7 +53,7 @@ class Disks:
         self._image_sizes: dict[tuple[str, int, str], int] = {}
 
     async def check(self, cache: PoolCache, spec: DiskSpec) -> None:
-        """Raises what can be known to be wrong before anything is made: Refused for the image, Gone for `copy_of`."""
+        """Check a disk's specification before anything is made. Raises Refused for the image, Gone for `copy_of`."""
         if spec.size_bytes < 1 and spec.image is None and not spec.copy_of:
             raise Refused(f"disk {spec.disk_id} has no size")
         if spec.image is not None:
@@ -249,7 +249,7 @@ async def head_of(image: ImageSource) -> bytes:
 
 
 async def _start_of(image: ImageSource) -> bytes:
-    """At least its head, and of a VHD everything up to the end of its table."""
+    """Read the start of an image: at least its head, and of a VHD everything up to the end of its table."""
     start = b""
     async with image.open() as pieces:
         async for piece in pieces:

@@ -44,6 +44,6 @@ class Disowning:
                 await self._untag("VIF", ref)
 
     async def _untag(self, class_name: str, ref: str) -> None:
-        """In one call: tags without the UUID would look like those of an earlier version."""
+        """Remove our tags from an object, in one call: tags without the UUID would look like those of an earlier version."""
         config = await self._context.call(f"{class_name}.get_other_config", ref)
         await self._context.call(f"{class_name}.set_other_config", ref, tags.without_ours(config))

@@ -28,7 +28,7 @@ _SET_ASIDE: Final = "ringstead-own-EFI-variables"
 
 
 async def check_hardware(context: Context, wanted: Hardware) -> None:
-    """Raises NextHost if this pool would not enforce secure boot."""
+    """Raise NextHost if secure boot is wanted and this pool would not enforce it."""
     if wanted.firmware is not Firmware.SECURE_BOOT:
         return
     ref, pool = next(iter((await context.now()).table("pool").items()))
@@ -43,7 +43,7 @@ async def check_hardware(context: Context, wanted: Hardware) -> None:
 
 
 def check_tpm(context: Context, vm: Record, wanted: Hardware) -> None:
-    """Raises Refused if the VM would never start again."""
+    """Raise Refused if the VM has a TPM and is to get a BIOS, with which it would never start again."""
     if wanted.firmware is Firmware.BIOS and refs(vm, "VTPMs"):
         raise Refused(
             f"pool {context.name}: the server has a TPM, and would not start with a BIOS; keep UEFI, or have the TPM"

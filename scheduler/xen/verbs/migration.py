@@ -124,7 +124,7 @@ class Migrations:
         return runs or bool(migration.disks)
 
     async def _move(self, cache: PoolCache, ref: str, vm: Record, host: str, progress: Progress) -> None:
-        """Within the pool, with the disks where they are."""
+        """Move a VM within the pool, and leave its disks where they are."""
         context = self._context
         host_ref, _ = context.by_uuid(cache, "host", host)
         for _, vbd in vbds_of(cache, vm):
@@ -151,7 +151,7 @@ class Migrations:
     async def _send(
         self, cache: PoolCache, ref: str, vm: Record, migration: Migration, inside: bool, progress: Progress
     ) -> tuple[str, ...]:
-        """With disks. Returns what people should know."""
+        """Move a VM with its disks. Return what people should know."""
         context, ticket = self._context, migration.ticket
         if ticket is None:
             raise Refused(f"pool {context.name}: a move with disks needs a ticket from the receiving host")
@@ -206,7 +206,10 @@ class Migrations:
             undo.forget()
 
     async def _arrived(self, ref: str, migration: Migration, inside: bool) -> bool:
-        """Where the VM is, once nothing moves it any more. Raises MigrationFailed if it is where it was."""
+        """Wait until nothing moves the VM any more, and return whether it has arrived.
+
+        Raises MigrationFailed if it is where it was.
+        """
         try:
             await self._context.quiet("VM", ref)
         except Gone:

@@ -40,8 +40,11 @@ def snapshots_of(cache: PoolCache, vm: Record) -> Iterator[Record]:
 
 
 def disk_map(cache: PoolCache, vm: Record, wanted: Mapping[str, str], host: str) -> dict[str, str]:
-    """By disk of a VM, the SR where it will be: as `wanted`; else where it is, if the receiving `host` (empty in another
-    pool) reaches that; else beside those that move. Raises Refused."""
+    """Return, for each disk of a VM, the SR where it will be.
+
+    That is as `wanted`; else where it is, if the receiving `host` (empty in another pool) reaches that; else beside
+    those that move. Raises Refused.
+    """
     found = dict(wanted)
     for _, vbd in vbds_of(cache, vm):
         vdi = cache.record("VDI", text(vbd, "VDI"))
@@ -60,7 +63,10 @@ def disk_map(cache: PoolCache, vm: Record, wanted: Mapping[str, str], host: str)
 def network_map(
     cache: PoolCache, vm: Record, migration: Migration, ticket: MigrationTicket, pool: str
 ) -> dict[str, str]:
-    """By interface of a VM and its snapshots, the network in the receiving pool. Raises Refused, naming what it lacks."""
+    """Map each interface of a VM and its snapshots to its network in the receiving pool.
+
+    Raises Refused, naming what it lacks.
+    """
     mapped: dict[str, str] = {}
     addresses = set()
     for member in (vm, *snapshots_of(cache, vm)):

@@ -50,7 +50,7 @@ class Servers:
         return vm_facts(cache, found[0][1], self._context.cluster) if found else None
 
     async def facts(self, server_id: str) -> VmFacts:
-        """Raises Gone."""
+        """Return the present facts of a server's VM. Raises Gone."""
         cache = await self._context.now()
         return vm_facts(cache, self._context.vm(cache, server_id)[1], self._context.cluster)
 

@@ -110,7 +110,10 @@ class Snapshots:
         await context.put_tags("VM", ref, {}, drop=(tags.SNAPSHOT, tags.SNAPSHOT_UUID))
 
     async def _name_disks(self, cache: PoolCache, snapshot: tuple[str, Record], vm_uuid: str, server_id: str) -> None:
-        """Before the VM gets the tags and VBDs of its snapshot: they say what they must, whichever version made it."""
+        """Correct the tags of a snapshot and its VBDs, whichever version made it.
+
+        Call it before the VM gets them in a revert.
+        """
         context, (ref, record) = self._context, snapshot
         marks = {tags.UUID: vm_uuid, tags.SNAPSHOT_UUID: text(record, "uuid")}
         if not marks.items() <= mapping(record, "other_config").items():

@@ -173,13 +173,13 @@ def _ports(cache: PoolCache, host: str, network: Record) -> Iterator[tuple[str, 
 
 
 def _life(host: Record | None) -> tuple[str, ...]:
-    """When the host and its toolstack were started (xapi, `dbsync_slave.ml`)."""
+    """Return when the host and its toolstack were started (xapi, `dbsync_slave.ml`)."""
     config = mapping(host, "other_config")
     return config.get("boot_time", ""), config.get("agent_start_time", "")
 
 
 def _turn(priority: int, allow: bool, *, add: bool) -> tuple[int, int]:
-    """When a flow is added or removed during a change; the lowest turn is first."""
+    """Return the sort key that says when a flow is added or removed during a change. The lowest is first."""
     if priority >= LOCK_PRIORITY_MIN and not add:
         # Earlier versions' flows outrank all new ones. Removed from the bottom up, each packet meets one whole set.
         return 6, priority

@@ -283,7 +283,10 @@ class Transfers:
             )
 
     async def _export_verdict(self, task: str, seconds: float) -> None:
-        """As `_verdict`. A lost connection and an unreadable disk are both VDI_IO_ERROR, so that is worth another try."""
+        """Wait for an export's result like `_verdict`.
+
+        A lost connection and an unreadable disk are both VDI_IO_ERROR, so that is worth another try.
+        """
         try:
             await self._verdict(task, "export_raw_vdi", seconds)
         except CallFailed as error:
@@ -422,7 +425,7 @@ class Transfers:
         raise NoAnswer(f"pool {self._context.name}: {what} did not finish")
 
     async def _has_succeeded(self, task: str, what: str) -> bool:
-        """False while a task is pending. Raises what it failed with."""
+        """Return whether a task has succeeded; False while it is pending. Raises what it failed with."""
         context = self._context
         record = await context.follower.ended_task(task, 0.0) or await context.call("task.get_record", task)
         status = text(record, "status")

@@ -28,7 +28,7 @@ class Undo:
         self._steps.append((what, step))
 
     def forget(self) -> None:
-        """It is done for good."""
+        """Drop the undo steps, because the work is done for good."""
         self._steps.clear()
 
     async def take_back(self) -> None:

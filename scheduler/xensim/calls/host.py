@@ -75,7 +75,7 @@ def _guests(call: Call, host: Row) -> list[Row]:
 
 
 def _preventing(call: Call, host: Row) -> dict[Row, list[str]]:
-    """By VM that cannot leave a host, the failure that says why."""
+    """Return, for each VM that cannot leave a host, the failure that says why."""
     prevented: dict[Row, list[str]] = {}
     for vm in _guests(call, host):
         if vm["power_state"] != "Running":
@@ -104,7 +104,7 @@ def _why_nowhere(call: Call, vm: Row, but: Row) -> Failure:
 
 @message("host.get_vms_which_prevent_evacuation(self: host ref) -> (VM ref -> string set) map")
 def get_vms_which_prevent_evacuation(call: Call, host: Row) -> dict[str, list[str]]:
-    """By VM that could not leave, why."""
+    """Return, for each VM that could not leave the host, why."""
     return {vm.ref: reason for vm, reason in _preventing(call, host).items()}
 
 

@@ -78,14 +78,14 @@ MEMORY_FIELDS = ("memory_static_min", "memory_dynamic_min", "memory_dynamic_max"
 
 
 def check_memory(static_min: int, dynamic_min: int, dynamic_max: int, static_max: int) -> None:
-    """Raises Failure MEMORY_CONSTRAINT_VIOLATION unless the four are in order."""
+    """Raise Failure MEMORY_CONSTRAINT_VIOLATION unless the four are in order."""
     if not 0 <= static_min <= dynamic_min <= dynamic_max <= static_max or static_max == 0:
         order = "static_min <= dynamic_min <= dynamic_max <= static_max"
         raise Failure("MEMORY_CONSTRAINT_VIOLATION", f"Memory limits must satisfy: {order}")
 
 
 def check_vcpus(at_startup: int, most: int) -> None:
-    """Raises Failure INVALID_VALUE unless a VM can start with so many vCPUs."""
+    """Raise Failure INVALID_VALUE unless a VM can start with so many vCPUs."""
     if most < 1:
         raise Failure("INVALID_VALUE", "VCPUs_max", str(most))
     if not 1 <= at_startup <= most:

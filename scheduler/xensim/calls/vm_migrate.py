@@ -49,7 +49,7 @@ def pool_migrate(call: Call, vm: Row, host: Row, options: Mapping[str, str]) -> 
     "host.migrate_receive(host: host ref, network: network ref, options: (string -> string) map) -> (string -> string) map"
 )
 def migrate_receive(call: Call, host: Row, network: Row, options: Mapping[str, str]) -> dict[str, str]:
-    """Where another host, of this pool or another, can send a VM to this one."""
+    """Return where another host, of this pool or another, can send a VM to this one."""
     pool = call.pool
     pool.reach(host)
     if not host["enabled"]:

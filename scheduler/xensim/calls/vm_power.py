@@ -19,7 +19,7 @@ SHUTDOWN_PATIENCE: Final = 10
 
 
 def check_cores(vm: Row) -> None:
-    """Raises Failure unless the vCPUs of an HVM guest fill its sockets (`vm_platform.ml`, `sanity_check`)."""
+    """Raise Failure unless the vCPUs of an HVM guest fill its sockets (`vm_platform.ml`, `sanity_check`)."""
     cores = vm["platform"].get("cores-per-socket")
     if cores is None or not is_hvm(vm):
         return
@@ -30,7 +30,7 @@ def check_cores(vm: Row) -> None:
 
 
 def check_firmware(vm: Row) -> None:
-    """Raises Failure if the device model contradicts the firmware (`vm_platform.ml`, `sanity_check`)."""
+    """Raise Failure if the device model contradicts the firmware (`vm_platform.ml`, `sanity_check`)."""
     model, firmware = vm["platform"].get("device-model"), vm["HVM_boot_params"].get("firmware", "bios")
     if (model, firmware) in (("qemu-trad", "uefi"), ("qemu-upstream-uefi", "bios")):
         raise Failure("INVALID_VALUE", "platform:device-model", f"{firmware} does not work with {model}")
@@ -76,7 +76,7 @@ def boot_on(call: Call, vm: Row, host: Row, operation: str, *, paused: bool) -> 
 
 
 def assert_attachable(call: Call, vbd: Row, vdi: Row) -> None:
-    """Raises Failure VDI_IN_USE when a VDI is attached elsewhere in a way that excludes this VBD."""
+    """Raise Failure VDI_IN_USE when a VDI is attached elsewhere in a way that excludes this VBD."""
     if vdi["sharable"]:
         return
     others = [other for other in attached(call.pool, vdi) if other is not vbd]

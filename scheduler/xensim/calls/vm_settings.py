@@ -170,7 +170,7 @@ def set_memory_static_range(call: Call, vm: Row, low: int, high: int) -> None:
 
 @message("VM.set_memory_dynamic_range(self: VM ref, min: int, max: int) -> void")
 def set_memory_dynamic_range(call: Call, vm: Row, low: int, high: int) -> None:
-    """Both dynamic limits; of a running VM too, as far as its host's memory goes."""
+    """Set both dynamic limits; of a running VM too, as far as its host's memory goes."""
     _set_one(call, vm, "changing_dynamic_range", memory_dynamic_min=low, memory_dynamic_max=high)
 
 

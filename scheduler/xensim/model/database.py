@@ -181,14 +181,14 @@ class Database:
         return self._tables[cls].get(ref)
 
     def get(self, cls: str, ref: str) -> Row:
-        """Raises Failure HANDLE_INVALID."""
+        """Return the row with that reference. Raises Failure HANDLE_INVALID."""
         row = self._tables[cls].get(ref)
         if row is None:
             raise Failure("HANDLE_INVALID", cls, ref)
         return row
 
     def all(self, cls: str, refs: Iterable[str]) -> list[Row]:
-        """Those rows of the refs that there are."""
+        """Return the rows of those refs that exist."""
         table = self._tables[cls]
         return [table[ref] for ref in refs if ref in table]
 
@@ -200,7 +200,7 @@ class Database:
         return len(self._tables[cls])
 
     def by_uuid(self, cls: str, uuid: str) -> Row:
-        """Raises Failure UUID_INVALID."""
+        """Return the row with that uuid. Raises Failure UUID_INVALID."""
         ref = self._by_uuid[cls].get(uuid)
         if ref is None:
             raise Failure("UUID_INVALID", cls, uuid)

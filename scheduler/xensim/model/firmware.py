@@ -26,7 +26,10 @@ def is_uefi(vm: Row) -> bool:
 
 
 def provide_tpm(pool: Pool, vm: Row) -> None:
-    """Raises Failure for a TPM under a BIOS. xapi checks before it makes one, so the VM starts once (`xapi_xenops.ml`)."""
+    """Give a starting VM a TPM if its platform asks for one.
+
+    Raises Failure for a TPM under a BIOS. xapi checks before it makes one, so the VM starts once (`xapi_xenops.ml`).
+    """
     if vm["VTPMs"] and not is_uefi(vm):
         raise Failure("NOT_IMPLEMENTED", "Booting BIOS VM with VTPMs attached")
     if not vm["VTPMs"] and vm["platform"].get("vtpm", "").lower() in ("true", "1"):

@@ -71,7 +71,7 @@ class Jobs:
         self.now = max(self.now, now)
 
     def next_due(self) -> float | None:
-        """When the next is due; None when nothing is on its way."""
+        """Return when the next job is due, or None when nothing is on its way."""
         while self._heap and self._heap[0][2].work is not self._heap[0][3]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None

@@ -66,7 +66,7 @@ def reserving(pool: Pool, vm: Row, host: Row) -> Iterator[None]:
 
 
 def assert_fits(pool: Pool, vm: Row, host: Row) -> None:
-    """Raises Failure HOST_NOT_ENOUGH_FREE_MEMORY when a host has not the memory for a VM."""
+    """Raise Failure HOST_NOT_ENOUGH_FREE_MEMORY if the host lacks the memory for the VM."""
     needed, available = need_bytes(vm), free_bytes(pool, host)
     if needed > available:
         raise Failure("HOST_NOT_ENOUGH_FREE_MEMORY", str(needed), str(available))
@@ -108,7 +108,7 @@ def disks_of(pool: Pool, vm: Row) -> list[tuple[Row, Row]]:
 
 
 def assert_can_boot_here(pool: Pool, vm: Row, host: Row, *, memory: bool = True) -> None:
-    """Raises the Failure that says why a VM cannot run on a host."""
+    """Raise the Failure that says why a VM cannot run on a host, if it cannot."""
     if not pool.is_live(host):
         raise Failure("HOST_NOT_LIVE")
     if not host["enabled"]:
@@ -153,7 +153,7 @@ def choose_host(pool: Pool, vm: Row, *, but: Row | None = None) -> Row:
 
 
 def _companions(pool: Pool, vm: Row) -> list[str]:
-    """Where the other members of a VM's anti-affinity groups are."""
+    """Return the hosts of the other members of a VM's anti-affinity groups."""
     places = []
     for group in pool.database.all("VM_group", vm["groups"]):
         if group["placement"] == "anti_affinity":

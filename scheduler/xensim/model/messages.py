@@ -77,6 +77,6 @@ def _parameter(text: str) -> Parameter:
 
 
 def check_count(method: str, arguments: Sequence[Any], least: int, most: int) -> None:
-    """Raises Failure MESSAGE_PARAMETER_COUNT_MISMATCH."""
+    """Raise Failure MESSAGE_PARAMETER_COUNT_MISMATCH unless there are `least` to `most` arguments."""
     if not least <= len(arguments) <= most:
         raise Failure("MESSAGE_PARAMETER_COUNT_MISMATCH", method, str(most), str(len(arguments)))

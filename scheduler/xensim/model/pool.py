@@ -128,7 +128,7 @@ class Pool:
         return metrics is not None and bool(metrics["live"])
 
     def url(self, host: Row) -> str:
-        """Where a host is served, without a slash at the end."""
+        """Return the URL at which a host is served, without a slash at the end."""
         return self.urls.get(host.ref) or f"http://{host['address']}"
 
     def reach(self, host: Row) -> None:
@@ -199,7 +199,10 @@ class Call:
 
     @contextlib.contextmanager
     def marking(self, row: Row, operation: str, database: Database | None = None) -> Iterator[None]:
-        """As `doing`, where the object's consent is already had; another pool's object with its database."""
+        """Mark an operation on the object during the block, like `doing` but without asking whether it is allowed.
+
+        An object of another pool comes with its `database`.
+        """
         database = database or self.database
         key = self.operation
         while key in row["current_operations"]:

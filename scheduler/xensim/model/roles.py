@@ -79,7 +79,7 @@ def is_permitted(session: Row, name: str) -> bool:
 
 
 def check_permission(session: Row, name: str) -> None:
-    """Raises Failure RBAC_PERMISSION_DENIED."""
+    """Raise Failure RBAC_PERMISSION_DENIED unless the session may send that message."""
     if not is_permitted(session, name):
         reason = f"No permission in user session. (Roles with this permission: {', '.join(roles_for(name))})"
         raise Failure("RBAC_PERMISSION_DENIED", name.lower(), reason)

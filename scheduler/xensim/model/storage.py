@@ -31,7 +31,7 @@ _COPY_SLICE_BYTES: Final = 32 << 20
 
 
 def assert_chain(vdi: Row) -> None:
-    """Raises Failure SR_BACKEND_FAILURE_109 when one more snapshot would make a disk's chain too long.
+    """Raise Failure SR_BACKEND_FAILURE_109 when one more snapshot would make a disk's chain too long.
 
     The chain is the disk and its snapshots (SM, `FileSR.py`, `_snapshot`: the depth before it is under 30).
     """
@@ -55,7 +55,7 @@ def room_bytes(sr: Row) -> int:
 
 
 def assert_room(sr: Row, size_bytes: int, used_bytes: int = 0) -> None:
-    """Raises Failure SR_FULL when an SR cannot take a disk of a size, of which so much is used at once."""
+    """Raise Failure SR_FULL when an SR cannot take a disk of a size, of which so much is used at once."""
     physical = size_bytes if is_thick(sr) else used_bytes
     if physical > room_bytes(sr) or (not is_thick(sr) and (room_bytes(sr) == 0 or size_bytes > sr["physical_size"])):
         raise Failure("SR_FULL", str(size_bytes), str(room_bytes(sr)))

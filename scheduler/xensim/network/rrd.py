@@ -112,7 +112,7 @@ def _sum(columns: list[Column], time: int) -> float:
 
 
 def _drawn(name: str, top: float) -> Column:
-    """From 0 to `top`: a wave of twenty minutes, with noise."""
+    """Return invented measurements from 0 to `top`: a wave of twenty minutes, with noise."""
     phase = _share(name) * math.tau
     return lambda time: top * (0.3 + 0.3 * math.sin(phase + time * math.tau / 1200) + 0.4 * _share(f"{name}@{time}"))
 

@@ -74,7 +74,7 @@ class Server:
         certificates: HostCertificates | None = None,
         tls: bool = False,
     ) -> None:
-        """With `tls`, each host speaks HTTPS with its own certificate."""
+        """Prepare to serve the pools. With `tls`, each host speaks HTTPS with its own certificate."""
         self.site = site
         self.certificates = certificates or HostCertificates()
         self._tls = tls
@@ -238,7 +238,7 @@ class Server:
         return Failure(rule.error[0], *rule.error[1:]) if rule.error else None
 
     def settle(self) -> None:
-        """After anything that may have changed a pool: write it down and wake who waits for it."""
+        """Save the pools' state and wake those who wait for it. Call it after anything that may have changed a pool."""
         self.site.refresh()
         self._tell()
         self._tick.set()

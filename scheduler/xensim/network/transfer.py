@@ -56,7 +56,7 @@ async def handle(server: Settles, pool: Pool, host: Row, exchange: Exchange) -> 
 
 
 def _authorise(pool: Pool, exchange: Exchange, action: str) -> None:
-    """Raises Refused unless the request has a session, or a user and password, whose role allows the action."""
+    """Raise Refused unless the request has a session, or a user and password, whose role allows the action."""
     if not _may(pool, exchange, action):
         raise Refused(403, f"{action} needs one of the roles {', '.join(roles_for(action))}")
 
@@ -205,7 +205,7 @@ class _Sink:
         self._unchecked = 0
 
     def write(self, start: int, data: bytes | memoryview) -> None:
-        """Raises Failure SR_FULL, or VDI_IO_ERROR past the end of the disk."""
+        """Write received data to the disk. Raises Failure SR_FULL, or VDI_IO_ERROR past the end of the disk."""
         try:
             self._disk.write(start, data)
         except ValueError:
