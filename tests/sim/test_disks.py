@@ -89,7 +89,7 @@ async def _cut_power(hosts: Ring, disk: Managed) -> set[int]:
 @scripted
 async def test_a_power_cut_neither_hides_a_loss_nor_brings_it_back(hosts: Ring, disk: Managed) -> None:
     """A sector that has become zeros everywhere looks like a trim. Only its checksum tells the two apart."""
-    await trio.sleep(10.0)  # so that its region is cold
+    await trio.sleep(10.0)  # so that its region is clean
     for host in hosts.hosts.values():
         hosts.damage.strike(host.drive.copies[disk.group], "1.data", 3, "vanishes", is_protected=True)
     await disk.guest.read_all()
@@ -132,7 +132,7 @@ async def test_a_restore_in_place_is_noticed_although_the_stamps_are_the_same(ho
 async def test_an_error_does_not_hide_a_restore_in_place(hosts: Ring, disk: Managed) -> None:
     """The error comes before the next check. The copy must not write its present stamps over the restored ones."""
     a = hosts.hosts["a"]
-    await trio.sleep(10.0)  # so that its regions are cold
+    await trio.sleep(10.0)  # so that its regions are clean
     backup = a.drive.backup()[disk.group]
     await disk.guest.write(SECTORS)
     await trio.sleep(10.0)
@@ -208,7 +208,7 @@ async def test_a_chown_after_a_failed_sync_costs_no_vote(hosts: Ring, disk: Mana
     """The failure changes the copy's stamps in memory alone. That must not look like another table on the disk."""
     b = hosts.hosts["b"]
     copy = b.service.copies[disk.group]
-    await trio.sleep(10.0)  # so that its regions are cold, and their slots are not synced
+    await trio.sleep(10.0)  # so that its regions are clean, and their slots are not synced
     b.drive.copies[disk.group].files["stamps"].write_back(lambda values: values[0])
     copy.fail(failure(errno.EIO))
 
@@ -251,7 +251,7 @@ async def test_an_election_waits_for_the_copy_that_can_confirm_a_hole(hosts: Rin
     await disk.guest.write(range(2, 4), trims=True)
     c.kill()
     await disk.guest.write(range(2))
-    await trio.sleep(10.0)  # so that the region is cold
+    await trio.sleep(10.0)  # so that the region is clean
     hosts.damage.strike(a.drive.copies[disk.group], "1.data", 3, "rots", is_protected=True)
     b.kill()
     c.start()
@@ -272,7 +272,7 @@ async def test_an_idle_disk_stops_waiting_for_that_copy_too(hosts: Ring, disk: M
     c.kill()
     await disk.guest.write(range(2))
     await disk.stop()
-    await trio.sleep(10.0)  # so that the region is cold
+    await trio.sleep(10.0)  # so that the region is clean
     hosts.damage.strike(a.drive.copies[disk.group], "1.data", 3, "rots", is_protected=True)
     b.kill()
     c.start()

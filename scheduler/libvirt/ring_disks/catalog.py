@@ -81,7 +81,7 @@ def copy_key(status: Status) -> str:
     return f"{status.store}/{status.group}"
 
 
-def brief(status: Status) -> Status:
+def without_tracking(status: Status) -> Status:
     """The status, shortened for a listing."""
     if (record := status.record) is None or not any(entry.tracking for entry in record.layout.entries):
         return status

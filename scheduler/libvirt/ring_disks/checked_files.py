@@ -191,7 +191,7 @@ class CheckedFiles:
         are_intact = [self._patch(file, start, end, None) for start, end in edges]
         return all(are_intact)
 
-    def take_back(self, file: int, offset: int, length: int) -> bool:
+    def undo_failed_write(self, file: int, offset: int, length: int) -> bool:
         """Empty the blocks again that a failed write has begun to fill. False unless all then match their checksums."""
         is_matching = True
         for block, _, _ in self._pieces(offset, offset + length):

@@ -39,7 +39,7 @@ _ELECTION_REGIONS: Final = 2
 
 
 @dataclass(frozen=True)
-class Shelf:
+class StoreContext:
     """What all copies of a store share."""
 
     store: str
@@ -54,12 +54,12 @@ class Shelf:
 class Copy:
     """Methods raise OSError; the caller then calls `fail`."""
 
-    def __init__(self, group: str, files: Files, shelf: Shelf) -> None:
+    def __init__(self, group: str, files: Files, context: StoreContext) -> None:
         """Reads the files."""
         self.group = group
         self.files = files
-        self._shelf = shelf
-        self._geometry = shelf.geometry
+        self._context = context
+        self._geometry = context.geometry
         self.lock = threading.Lock()
         self.session: object | None = None
         """The connection that has the promise."""
@@ -69,23 +69,23 @@ class Copy:
         self.is_in_election = False
         self._writer = self._problem = ""
         self._recent: set[int] = set()
-        """The regions that were changed since `begin_cooling`."""
-        self._stamps = stamps.Stamps(files, shelf.random)
-        loaded = loading.load(files, self._stamps, shelf.geometry)
+        """The regions that were changed since `begin_cleaning`."""
+        self._stamps = stamps.Stamps(files, context.random)
+        loaded = loading.load(files, self._stamps, context.geometry)
         self._header = loaded.header
         self._is_doubtful = loaded.is_doubtful
         epoch, write_count = self._stamps.head
         self._write_count = write_count if epoch == self._header.joined else 0
         self._sizes = self._layer_sizes()
         self._unsynced = self._file_numbers()
-        self.layers = CheckedFiles(files, shelf.geometry, self._stamps.unchecked)
+        self.layers = CheckedFiles(files, context.geometry, self._stamps.unchecked)
         self.layers.is_on = any(name.endswith(SUMS_SUFFIX) for name in self._sizes)
         self._has_refused = False
         self._election_bytes = 0
         """What elections have taken of the reserve since it last joined."""
         self._merged_into: set[int] = set()
         self._follow(self._header.record)
-        self.status = Status(shelf.store, group)
+        self.status = Status(context.store, group)
         """Any thread may read this without the lock."""
         self._publish()
 
@@ -104,13 +104,13 @@ class Copy:
     def _publish(self) -> None:
         stored = self._header
         status = Status(
-            self._shelf.store,
+            self._context.store,
             self.group,
             stored.promised,
             stored.joined,
             stored.record,
             stored.is_restored or self.is_replaced,
-            stored.boot == self._shelf.boot,
+            stored.boot == self._context.boot,
             self._write_count,
             sum(self._stamps.values.values()) & TAG_MASK,
             self._writer,
@@ -122,7 +122,7 @@ class Copy:
         )
         if status != self.status:
             self.status = status
-            self._shelf.changed()
+            self._context.changed()
 
     def _save(self, stored: Header) -> None:
         self._header = stored  # a failed save may still take effect
@@ -132,8 +132,8 @@ class Copy:
         """Return its status for a writer, with whether it lacks room. It needs no lock, and raises nothing."""
         if self._has_refused:
             with suppress(OSError):
-                self._shelf.room.measure()
-            self._has_refused = self._shelf.room.is_full
+                self._context.room.measure()
+            self._has_refused = self._context.room.is_full
         return replace(self.status, lacks_room=self._has_refused)
 
     # ------------------------------------------------------------------------------------------------------- identity
@@ -192,7 +192,7 @@ class Copy:
         self.flush()
         stored = replace(self._header, record=record)
         if joins:
-            stored = replace(stored, joined=stored.promised, is_restored=False, boot=self._shelf.boot)
+            stored = replace(stored, joined=stored.promised, is_restored=False, boot=self._context.boot)
         before = self._header
         try:
             self._save(stored)
@@ -212,16 +212,16 @@ class Copy:
 
     def _remove(self, file: int) -> None:
         keys = self._stamps.keys_of(file)
-        self._stamps.heat(keys)
-        self._doubt(keys)  # in case the removal fails
+        self._stamps.mark_dirty(keys)
+        self._invalidate(keys)  # in case the removal fails
         for name in (file_name(file), sums_name(file)):
             self._sizes.pop(name, None)
             self.files.remove(name)
         self._stamps.forget(keys)
 
-    def _doubt(self, keys: Collection[int]) -> None:
-        """Make hot regions unknown and unchecked, as a crash does."""
-        self._stamps.doubt(keys)
+    def _invalidate(self, keys: Collection[int]) -> None:
+        """Make dirty regions unknown and unchecked, as a crash does."""
+        self._stamps.randomize(keys)
         self._stamps.unchecked.update(keys)
 
     def release(self, session: object) -> None:
@@ -245,21 +245,21 @@ class Copy:
             self.status,
             problem=self._problem,
             writer="",
-            is_intact=self._header.boot == self._shelf.boot,
+            is_intact=self._header.boot == self._context.boot,
             is_restored=self._header.is_restored or self.is_replaced,
         )
         with suppress(OSError):
             self._publish()
-        self._shelf.changed()
+        self._context.changed()
         return self._problem
 
     def _lose_unsynced(self, error: OSError) -> None:
         self._header = replace(self._header, boot="")
-        self._doubt(self._stamps.hot)
+        self._invalidate(self._stamps.dirty)
         self.is_replaced |= error.errno in (errno.ESTALE, errno.ENOENT) or self._may_be_restored()
         if error.errno in NO_SPACE:
-            self._shelf.room.note_failure()
-            self._shelf.room.drop_ballast()
+            self._context.room.note_failure()
+            self._context.room.drop_ballast()
         with suppress(OSError):
             if not self.is_replaced:
                 self.files.drop_cache()
@@ -276,32 +276,32 @@ class Copy:
         return range(first + offset // size, first + (offset + (length or 1) - 1) // size + 1)
 
     def prepare(self, requests: Sequence[Request]) -> None:
-        """Before a batch: heat all its regions with one sync."""
-        hot, values = self._stamps.hot, self._stamps.values
-        cold = {
+        """Before a batch: mark all its regions dirty with one sync."""
+        dirty, values = self._stamps.dirty, self._stamps.values
+        clean = {
             key
             for kind, file, offset, length, tag, _ in requests
             if kind in (WRITE, ZERO) or (kind == LOSE and tag)
             for key in self._keys(file, offset, length)
-            if key not in hot and (kind != ZERO or values.get(key))
+            if key not in dirty and (kind != ZERO or values.get(key))
         }
-        if not cold:
+        if not clean:
             return
         try:
-            self._stamps.heat(sorted(cold))
+            self._stamps.mark_dirty(sorted(clean))
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise
-            self._shelf.room.note_failure()
-            self._shelf.room.drop_ballast()
+            self._context.room.note_failure()
+            self._context.room.drop_ballast()
             raise NoRoom from error
         if not self.layers.is_on:
-            self._stamps.unchecked.update(cold)
+            self._stamps.unchecked.update(clean)
 
     def write(self, file: int, offset: int, data: Buffer, tag: int) -> bool:
         """Write after `prepare`. False if it has met a damaged block."""
         length = len(data)
-        if not self._shelf.room.take(length + self._geometry.grain_bytes):
+        if not self._context.room.take(length + self._geometry.grain_bytes):
             self._require_reserve(file, offset, length)
         self._stamp(file, self._keys(file, offset, length), tag)
         try:
@@ -326,7 +326,7 @@ class Copy:
     def lose(self, file: int, offset: int, length: int, tag: int) -> None:
         """After `prepare`: mark sectors as lost.
 
-        A scrub has the tag 0, and heats no region. Otherwise a crash would discredit the checksum that shows the loss.
+        A scrub has the tag 0, and marks no region dirty. Otherwise a crash would discredit the checksum that shows the loss.
         """
         self._stamp(file, self._keys(file, offset, length) if tag else (), tag)
         self.layers.lose(file, offset, length)
@@ -349,19 +349,19 @@ class Copy:
         self._election_bytes += new_bytes if self.is_in_election else 0
         is_over_budget = self.is_in_election and self._election_bytes > _ELECTION_REGIONS * self._geometry.region_bytes
         if new_bytes and (self._is_guests_data(file) or is_over_budget):
-            self._shelf.room.refuse(length + self._geometry.grain_bytes)
+            self._context.room.refuse(length + self._geometry.grain_bytes)
             raise NoRoom
 
     def _after_failed_write(self, error: OSError, file: int, offset: int, length: int) -> OSError:
         """Return the error to raise. If the file system is full, only this write is in doubt."""
         if error.errno not in NO_SPACE:
             return error
-        self._shelf.room.note_failure()
+        self._context.room.note_failure()
         if not self._is_guests_data(file):
-            self._shelf.room.drop_ballast()
-        keys = [key for key in self._keys(file, offset, length) if key in self._stamps.hot]
-        self._stamps.doubt(keys)
-        if not self.layers.take_back(file, offset, length):
+            self._context.room.drop_ballast()
+        keys = [key for key in self._keys(file, offset, length) if key in self._stamps.dirty]
+        self._stamps.randomize(keys)
+        if not self.layers.undo_failed_write(file, offset, length):
             self._stamps.unchecked.update(keys)
         return NoRoom()
 
@@ -415,11 +415,11 @@ class Copy:
         self.layers.set_sums(file, offset, sums)
 
     def mark_checked(self, file: int, offset: int) -> None:
-        """See `CHECKED`. A hot region's slot follows when it cools."""
+        """See `CHECKED`. A dirty region's slot follows when it is clean."""
         (key,) = self._keys(file, offset, 1)
         if key not in self._stamps.unchecked:
             return
-        if key in self._stamps.hot:
+        if key in self._stamps.dirty:
             self._recent.add(key)
             self._stamps.unchecked.remove(key)
         else:
@@ -427,44 +427,45 @@ class Copy:
             self.files.sync(file_name(file))
             self.files.sync(sums_name(file))
             self._stamps.unchecked.remove(key)
-            self._stamps.cool([key])
+            self._stamps.mark_clean([key])
         if not self._stamps.unchecked:
             self._publish()
 
-    # -------------------------------------------------------------------------------------------------------- cooling
+    # -------------------------------------------------------------------------------------------------------- cleaning
 
     @property
-    def is_hot(self) -> bool:
-        """Whether `cool` has work. It needs no lock."""
-        return bool(self._stamps.hot)
+    def is_dirty(self) -> bool:
+        """Whether `finish_cleaning` has work. It needs no lock."""
+        return bool(self._stamps.dirty)
 
     def _grow(self, key: int) -> None:
         for name, size_bytes in loading.region_ends(key, self._geometry).items():
             self.files.grow(name, size_bytes)
 
-    def begin_cooling(self, *, everything: bool) -> tuple[set[int], list[str]]:
-        """Return the regions that were not changed since the last call, and the files of checksums to sync for `cool`.
+    def begin_cleaning(self, *, everything: bool) -> tuple[set[int], list[str]]:
+        """Return the dirty regions that were idle since the last call, and the files of checksums to sync for them.
 
-        On a hard disk that sync can take many seconds, so the caller does it without the lock. It covers busy regions too.
+        With `everything`, all dirty regions count as idle. The caller syncs the files, which covers busy regions too, and
+        then calls `finish_cleaning`. On a hard disk that sync can take many seconds, so the caller does it without the lock.
         """
-        hot = self._stamps.hot
-        idle = set(hot) if everything else hot - self._recent
+        dirty = self._stamps.dirty
+        idle = set(dirty) if everything else dirty - self._recent
         self._recent.clear()
         if not self.layers.is_on:
             return idle, []
-        names = sorted({sums_name(split_key(key)[0]) for key in hot})
+        names = sorted({sums_name(split_key(key)[0]) for key in dirty})
         for key in sorted(idle - self._stamps.unchecked):
             self._grow(key)
         for name in names:
             self.files.grow(name, 0)
         return idle, names
 
-    def cool(self, idle: set[int]) -> None:
-        """Store the stamps of those regions that have not changed since `begin_cooling`."""
-        idle = (idle & self._stamps.hot) - self._recent
+    def finish_cleaning(self, idle: set[int]) -> None:
+        """Store the stamps of those regions that have not changed since `begin_cleaning`."""
+        idle = (idle & self._stamps.dirty) - self._recent
         for file in sorted({split_key(key)[0] for key in idle}):
-            self.files.grow(file_name(file), 0)  # a cold stamp says that its file exists
+            self.files.grow(file_name(file), 0)  # a clean stamp says that its file exists
             self.files.sync(file_name(file))
-        self._stamps.cool(idle)
+        self._stamps.mark_clean(idle)
         self._stamps.set_head(self._header.joined, self._write_count)
         self._publish()

@@ -23,7 +23,7 @@ from scheduler.libvirt.ring_disks.links import CONNECT_S_MAX, Links
 from scheduler.libvirt.ring_disks.messages import FOR_AN_ELECTION, JOIN, KEEP_SUMS, PING, PROMISE
 from scheduler.libvirt.ring_disks.quorum import choose_source, has_quorum, newest
 from scheduler.libvirt.ring_disks.record import FULL, Record, Status
-from scheduler.libvirt.ring_disks.repair import Party, Repair, differing
+from scheduler.libvirt.ring_disks.repair import Participants, Repair, differing_regions
 from scheduler.libvirt.ring_disks.verdict import Rank
 from scheduler.libvirt.wire import pack, unpack
 
@@ -41,7 +41,7 @@ class NoQuorum(LinkFailed):
 
 
 @dataclass(frozen=True)
-class Basis:
+class Start:
     """The copy that an epoch starts from, and its record."""
 
     store: str
@@ -49,16 +49,16 @@ class Basis:
     is_forced: bool = False
 
 
-def basis(statuses: Collection[Status], founding: Record | None) -> Basis | None:
+def choose_start(statuses: Collection[Status], founding: Record | None) -> Start | None:
     """`founding` is the first record of a new set, or has the members that an operator has given a lost one. Pure."""
     if (source := choose_source(statuses)) is not None and source.record is not None:
-        return Basis(source.store, source.record)
+        return Start(source.store, source.record)
     stores = sorted(each.store for each in statuses)
     if founding is None or not has_quorum(stores, founding):
         return None
     if (source := newest(statuses)) is not None and source.record is not None:
-        return Basis(source.store, source.record.with_stores(founding.members), is_forced=True)
-    return None if founding.version else Basis(stores[0], founding)
+        return Start(source.store, source.record.with_stores(founding.members), is_forced=True)
+    return None if founding.version else Start(stores[0], founding)
 
 
 def is_full(statuses: Collection[Status], record: Record) -> bool:
@@ -117,7 +117,7 @@ class Election:
         self._joined = 0
         """The highest epoch among those that did."""
 
-    async def gather(self) -> Basis:
+    async def gather(self) -> Start:
         """Greet the members, and those that their records name."""
         tried: set[str] = set()
         asked: set[str] = set()
@@ -140,18 +140,18 @@ class Election:
                 nursery.start_soon(greet, store)
 
         def is_complete() -> bool:
-            rested = [each for each in self.statuses.values() if not self._links.failures.rests(each.store)]
-            has_all = all(store in tried or self._links.failures.rests(store) for store in asked)
-            return has_all and (basis(rested, self._founding) is not None or tried == asked)
+            preferred = [each for each in self.statuses.values() if not self._links.failures.is_backing_off(each.store)]
+            has_all = all(store in tried or self._links.failures.is_backing_off(store) for store in asked)
+            return has_all and (choose_start(preferred, self._founding) is not None or tried == asked)
 
         async with trio.open_nursery() as nursery:
             ask(self._known.stores)
             with trio.move_on_after(CONNECT_S_MAX):
-                await changed.until(lambda: basis(self.statuses.values(), self._founding))
+                await changed.until(lambda: choose_start(self.statuses.values(), self._founding))
                 with trio.move_on_after(GRACE_S):
                     await changed.until(is_complete)
             nursery.cancel_scope.cancel()
-        found = self._basis()
+        found = self._require_start()
         self._missed = sorted({*found.record.members} - self._greeted.keys())
         self._joined = self.statuses[found.store].joined
         return found
@@ -160,14 +160,14 @@ class Election:
         """End this attempt if a current copy returns. It may be waiting for a slow copy, or repairing an old one."""
         while self._missed:
             await trio.sleep(_RETURN_S)
-            returned = [store for store in self._missed if await self._is_back(store)]
+            returned = [store for store in self._missed if await self._has_returned(store)]
             if returned and self._missed:
                 self._links.close()
                 return
 
-    async def _is_back(self, store: str) -> bool:
+    async def _has_returned(self, store: str) -> bool:
         """Tell whether a copy is current, and would take part in the next attempt."""
-        if self._links.failures.rests(store):
+        if self._links.failures.is_backing_off(store):
             return False
         with trio.move_on_after(GRACE_S):
             if (found := await self._links.greet(store)) is not None:
@@ -176,25 +176,27 @@ class Election:
                 return status.votes and status.joined >= self._joined and not status.problem
         return False
 
-    def _basis(self) -> Basis:
-        if (found := basis(self.statuses.values(), self._founding)) is None:
+    def _require_start(self) -> Start:
+        if (found := choose_start(self.statuses.values(), self._founding)) is None:
             raise NoQuorum("too few of its copies answer")
         return found
 
-    async def promise(self, *, is_repairing: bool) -> Basis:
+    async def promise(self, *, is_repairing: bool) -> Start:
         """Get promises for an epoch above all that were seen."""
-        links, first = self._links, self._basis()
+        links, first = self._links, self._require_start()
         self.epoch = max(each.promised for each in self.statuses.values()) + (
             _RECOVERY_EPOCHS if first.is_forced else 1
         )
         wanted = [each for each in self.statuses.values() if each.store in (*first.record.stores, first.store)]
-        rested = [each for each in wanted if not links.failures.rests(each.store)]
-        if (found := basis(rested, self._founding)) is not None and found.is_forced == first.is_forced:
+        preferred = [each for each in wanted if not links.failures.is_backing_off(each.store)]
+        if (found := choose_start(preferred, self._founding)) is not None and found.is_forced == first.is_forced:
             joined = self.statuses[first.store].joined
-            links.spare = [each.store for each in wanted if each not in rested and each.votes and each.joined == joined]
-            wanted = rested
+            links.spare = [
+                each.store for each in wanted if each not in preferred and each.votes and each.joined == joined
+            ]
+            wanted = preferred
         links.all = links.voting = [self._greeted[store] for store in sorted(each.store for each in wanted)]
-        links.record, links.needed = first.record, {each.store for each in wanted if each not in rested}
+        links.record, links.needed = first.record, {each.store for each in wanted if each not in preferred}
         for link in self._greeted.values():
             if link not in links.all:
                 link.fail("it is not needed")
@@ -207,7 +209,7 @@ class Election:
                 )
             except LinkFailed:
                 return
-            if nursery.cancel_scope.deadline == math.inf and basis(self.statuses.values(), self._founding):
+            if nursery.cancel_scope.deadline == math.inf and choose_start(self.statuses.values(), self._founding):
                 nursery.cancel_scope.relative_deadline = GRACE_S
 
         async with trio.open_nursery() as nursery:
@@ -218,11 +220,11 @@ class Election:
         for link in [each for each in links.all if each.store not in self.statuses]:
             link.fail("it has not promised in time")
             links.drop(link)
-        if (found := self._basis()).is_forced and not first.is_forced:
+        if (found := self._require_start()).is_forced and not first.is_forced:
             raise NoQuorum("too few of its copies have promised")
         return found
 
-    async def join(self, start: Basis, record: Record, repair: Repair) -> list[Link]:
+    async def join(self, start: Start, record: Record, repair: Repair) -> list[Link]:
         """Establish the epoch with that record, and return the current copies."""
         links, source = self._links, self.statuses[start.store]
         if is_full(self.statuses.values(), record):
@@ -232,7 +234,7 @@ class Election:
         if record.checksums:
             for link in links.all:
                 link.ask(KEEP_SUMS)
-        current = await self._equalize(Party(Purpose.ELECTION, ranks, record.members), record, repair)
+        current = await self._equalize(Participants(Purpose.ELECTION, ranks, record.members), record, repair)
         for answer in [link.ask(JOIN, body=pack(record)) for link in current]:
             await answer.get()
         links.voting, links.record = current, record
@@ -244,12 +246,12 @@ class Election:
                     await repair.free_dead_files(link, record.layout.files)
         return current
 
-    async def _equalize(self, party: Party, record: Record, repair: Repair) -> list[Link]:
+    async def _equalize(self, party: Participants, record: Record, repair: Repair) -> list[Link]:
         """Repair copies until a majority is equal to the source, and return those. A repair may correct the source too."""
         wanted = [link for link in self._links.all if link.store in record.stores]
         slow = self._links.failures.slow
         for _ in range(2 * len(wanted)):
-            work = {link: await differing(party.source, link, record.layout.files) for link in wanted}
+            work = {link: await differing_regions(party.source, link, record.layout.files) for link in wanted}
             equal = [link for link in wanted if not work[link]]
             for current in ([link for link in equal if link.store not in slow], equal):
                 if has_quorum([link.store for link in current], record):
@@ -265,5 +267,5 @@ class Election:
             for link in (party.source, target):
                 link.ask(PING, tag=FOR_AN_ELECTION)
             for key in work[target]:
-                await repair.region(replace(party, target=target), key)
+                await repair.repair_region(replace(party, target=target), key)
         raise NoQuorum("too few of its copies have promised")

@@ -1,9 +1,9 @@
 """A disk as one NBD client has it open: who may read and write it, and on which host that happens.
 
 Invariants:
-- A write reaches a volume only while that volume's own layout allows it. So the tenure, not a listing, decides.
+- A write reaches a volume only while that volume's own layout allows it. So the write lock, not a listing, decides.
 - A client reads everything that was flushed before it connected. Reads ask only one copy, and a takeover may have left that
-  copy out. So the tenure is confirmed before a client uses a volume.
+  copy out. So the write lock is confirmed before a client uses a volume.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused,
 from scheduler.libvirt.ring_disks.calls import NextDataThere, Opening, ReadThere
 from scheduler.libvirt.ring_disks.catalog import Group
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
-from scheduler.libvirt.ring_disks.node import Node, Opened
+from scheduler.libvirt.ring_disks.node import Node, OpenSet
 from scheduler.libvirt.ring_disks.peers import Peer
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
 from scheduler.libvirt.ring_disks.stream import Superseded
@@ -62,9 +62,9 @@ class Export:
     def __init__(self, node: Node, opening: Opening, *, forwards: bool = True) -> None:
         self._node, self.opening, self._forwards = node, opening, forwards
         self.chain: tuple[int, ...] = ()
-        """The layers of the volume that `ready` or `local` has just returned."""
+        """The layers of the volume that `ready` or `locate` has just returned."""
         self.size_bytes = 0
-        self._opened: Opened | None = None
+        self._opened: OpenSet | None = None
         self._volume: Volume | None = None
         self._layout: Layout | None = None
         self._may_write = False
@@ -106,7 +106,7 @@ class Export:
         self._node.guest_requests += 1
         return volume
 
-    async def local(self, *, writes: bool) -> Volume | Peer:
+    async def locate(self, *, writes: bool) -> Volume | Peer:
         """Wait until `ready` has a volume, or return the host to read from. Raises Gone, Refused."""
         while (volume := self.ready(writes=writes)) is None:
             if (volume := self._volume) is None or volume.is_over:
@@ -127,7 +127,7 @@ class Export:
         entry, self._may_write = permitted(self.opening, layout, self._node.host)
         self._layout, self.chain = layout, layout.chain(entry.layer)
 
-    async def with_room(self, volume: Volume) -> None:
+    async def wait_for_room(self, volume: Volume) -> None:
         """Wait until a volume that was full takes this client's writes again. Raises Gone, Refused."""
         stream = volume.stream
         await stream.changed.until(lambda: volume.is_over or (volume.is_ready and not stream.is_full))
@@ -169,7 +169,7 @@ class Export:
         deadline_s = trio.current_time() + TOOL_S_MAX
         while True:
             try:
-                if isinstance(found := await self.local(writes=False), Peer):
+                if isinstance(found := await self.locate(writes=False), Peer):
                     return await found.call(ReadThere(self.opening, offset, length))
                 volume = found
                 data: Buffer | None = await volume.stream.wait(lambda got: volume.read(self.chain, offset, length, got))  # noqa: B023
@@ -182,7 +182,7 @@ class Export:
         deadline_s = trio.current_time() + TOOL_S_MAX
         while True:
             try:
-                if isinstance(found := await self.local(writes=False), Peer):
+                if isinstance(found := await self.locate(writes=False), Peer):
                     return await found.call(NextDataThere(self.opening, start, end))
                 return await found.next_data(self.chain, start, end)
             except (HypervisorError, trio.TooSlowError) as error:

@@ -45,7 +45,7 @@ class Files(Protocol):
         """
         ...
 
-    def sync_aside(self, name: str) -> None:
+    def sync_concurrently(self, name: str) -> None:
         """Make the content of an existing file durable. Any thread may call it, also while others write that file."""
         ...
 

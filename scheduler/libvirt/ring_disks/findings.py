@@ -93,7 +93,7 @@ class Findings:
         return tuple(counts[store] for store in sorted(counts)), unverified_count
 
 
-def joined(losses: Iterable[Loss]) -> list[Loss]:
+def coalesced(losses: Iterable[Loss]) -> list[Loss]:
     """Return the losses in order, with neighbours that concern the same disks as one."""
     found: list[Loss] = []
     for loss in sorted(losses, key=lambda each: (each.file, each.disks, each.start)):

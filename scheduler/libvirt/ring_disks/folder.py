@@ -217,8 +217,11 @@ class CopyFiles:
             os.fsync(self._open_folder())
             self._are_names_synced = True
 
-    def sync_aside(self, name: str) -> None:
-        """See `Files.sync_aside`. Linux reports an earlier error to a new descriptor too, unless another has seen it."""
+    def sync_concurrently(self, name: str) -> None:
+        """Sync a file through a descriptor of its own; see `Files.sync_concurrently`.
+
+        Linux reports an earlier error to a new descriptor too, unless another has seen it.
+        """
         with (self._path / name).open("rb", buffering=0) as file:
             os.fdatasync(file.fileno())
         if not self._are_names_synced:
@@ -288,7 +291,7 @@ class StoreFolder:
         elif known != drive:
             for group in self._names():
                 with closing(CopyFiles(self._path / group)) as files:
-                    loading.distrust(files)
+                    loading.mark_restored(files)
             write_record(self._drive_file, drive)
 
     def _names(self) -> list[str]:

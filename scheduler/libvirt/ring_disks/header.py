@@ -58,7 +58,7 @@ def save(files: Files, header: Header) -> None:
 def _is_whole(files: Files, name: str) -> bool:
     try:
         _, _, length, _ = _START.unpack(files.read(name, 0, _START.size))
-        return _checked(files.read(name, 0, _START.size + min(length, _BODY_BYTES_MAX))) is not None
+        return _verified(files.read(name, 0, _START.size + min(length, _BODY_BYTES_MAX))) is not None
     except OSError:
         return False
 
@@ -73,7 +73,7 @@ def load(files: Files) -> Header | None:
     errors = []
     for name in NAMES:
         try:
-            found.append(_checked(files.read(name, 0, max(sizes.get(name, 0), _START.size))))
+            found.append(_verified(files.read(name, 0, max(sizes.get(name, 0), _START.size))))
         except OSError as error:
             found.append(None)
             errors.append(error)
@@ -93,7 +93,7 @@ def load(files: Files) -> Header | None:
     return header
 
 
-def _checked(data: bytes) -> bytes | None:
+def _verified(data: bytes) -> bytes | None:
     magic, _, length, checksum = _START.unpack_from(data)
     is_whole = magic == _MAGIC and xxhash.xxh3_64_intdigest(data[_START.size : _START.size + length]) == checksum
     return data[: _START.size + length] if is_whole else None

@@ -82,10 +82,10 @@ class Answer:
 
 
 class Link:
-    """`heard` is called after each batch of replies, and after the link has failed."""
+    """`on_replies` is called after each batch of replies, and after the link has failed."""
 
-    def __init__(self, store: str, pipe: Pipe, heard: Callable[[Link], None]) -> None:
-        self.store, self._pipe, self._heard = store, pipe, heard
+    def __init__(self, store: str, pipe: Pipe, on_replies: Callable[[Link], None]) -> None:
+        self.store, self._pipe, self._on_replies = store, pipe, on_replies
         self.waiting: deque[Waiter] = deque()
         self.acknowledged = 0
         """The position in the stream up to which the copy has applied it."""
@@ -96,7 +96,7 @@ class Link:
         self.status = Status(store, "")
         """What the copy said when it promised."""
         self.damaged: list[tuple[int, int, int]] = []
-        """File, offset and length of writes that have met a damaged block. `heard` empties it."""
+        """File, offset and length of writes that have met a damaged block. `on_replies` empties it."""
         self.flush_sent = 0
         """The position of the last flush that was sent to a learner."""
 
@@ -124,7 +124,7 @@ class Link:
             self.failure = reason
             self._pipe.close()
             waiting, self.waiting = self.waiting, deque()
-            self._heard(self)
+            self._on_replies(self)
             for waiter in waiting:
                 if callable(waiter):
                     waiter(FAILED, b"")
@@ -137,7 +137,7 @@ class Link:
             while not self.failure:
                 rest, needed = self._dispatch(memoryview(await self._pipe.receive(rest, needed)))
                 self.batch_count += 1
-                self._heard(self)
+                self._on_replies(self)
         except OSError as error:
             self.fail(str(error.strerror or error))
         finally:

@@ -25,19 +25,19 @@ TICK_S: Final = 0.25
 LAG_S_MAX: Final = 3.0
 """How long a copy may keep the guest waiting while the others are enough."""
 CONNECT_S_MAX: Final = 5.0
-_PATIENCE_S: Final = 10.0, 160.0
+_TIMEOUT_S: Final = 10.0, 160.0
 """The timeout for a copy that is needed. Each time that it runs out it doubles, so a slow disk gets through in the end."""
 _FORGET_S: Final = 600.0
 """After so long the patience starts again, or the outages of months would add up to a pause of minutes."""
 SLOW: Final = "it is much slower than the other copies"
-_REST_S: Final = 1.0, 60.0
+_BACKOFF_S: Final = 1.0, 60.0
 """How long a copy that has failed is left out. It doubles while failures follow each other."""
 
 
 @dataclass
 class _Failure:
     reason: str
-    rest_s: float
+    backoff_s: float
     until_s: float
 
 
@@ -46,27 +46,27 @@ class Failures:
 
     def __init__(self) -> None:
         self._by_store: dict[str, _Failure] = {}
-        self._patience_s, self._ran_out_s = _PATIENCE_S[0], 0.0
+        self._timeout_s, self._timed_out_s = _TIMEOUT_S[0], 0.0
         self.slow: set[str] = set()
         """The stores that stay learners until they are fast again, or are needed."""
         self._late: set[str] = set()
         """The stores that have kept the guest waiting, or were too late for an election, and have not promised since."""
 
     @property
-    def patience_s(self) -> float:
+    def timeout_s(self) -> float:
         """How long to wait for a copy that is needed."""
-        return self._patience_s if trio.current_time() < self._ran_out_s + _FORGET_S else _PATIENCE_S[0]
+        return self._timeout_s if trio.current_time() < self._timed_out_s + _FORGET_S else _TIMEOUT_S[0]
 
-    def ran_out(self, patience_s: float) -> None:
+    def note_timeout(self, timeout_s: float) -> None:
         """A needed copy was silent for that long."""
-        self._patience_s, self._ran_out_s = min(2 * patience_s, _PATIENCE_S[1]), trio.current_time()
+        self._timeout_s, self._timed_out_s = min(2 * timeout_s, _TIMEOUT_S[1]), trio.current_time()
 
     def note(self, store: str, reason: str) -> None:
         """Leave that copy out for a while."""
         now_s, last = trio.current_time(), self._by_store.get(store)
-        is_repeated = last is not None and now_s < last.until_s + _REST_S[1]
-        rest_s = min(2 * last.rest_s, _REST_S[1]) if last is not None and is_repeated else _REST_S[0]
-        self._by_store[store] = _Failure(reason, rest_s, now_s + rest_s)
+        is_repeated = last is not None and now_s < last.until_s + _BACKOFF_S[1]
+        backoff_s = min(2 * last.backoff_s, _BACKOFF_S[1]) if last is not None and is_repeated else _BACKOFF_S[0]
+        self._by_store[store] = _Failure(reason, backoff_s, now_s + backoff_s)
 
     def note_lag(self, store: str) -> None:
         """Remember that a copy has kept the guest waiting."""
@@ -81,12 +81,12 @@ class Failures:
         else:
             self._late.add(store)
 
-    def pardon(self, stores: Iterable[str]) -> None:
+    def end_backoff(self, stores: Iterable[str]) -> None:
         """End the rest of these copies, because an election cannot do without them."""
-        for store in filter(self.rests, stores):
+        for store in filter(self.is_backing_off, stores):
             self._by_store[store].until_s = trio.current_time()
 
-    def rests(self, store: str) -> bool:
+    def is_backing_off(self, store: str) -> bool:
         """Whether it is to be used only if no majority is left without it."""
         return store in self._by_store and trio.current_time() < self._by_store[store].until_s
 
@@ -100,10 +100,10 @@ class Links:
         hello: Callable[[str], Hello],
         connect: Connect,
         failures: Failures,
-        heard: Callable[[Link], None],
+        on_replies: Callable[[Link], None],
     ) -> None:
         self._nursery, self._hello, self._connect = nursery, hello, connect
-        self.failures, self._heard = failures, heard
+        self.failures, self._on_replies = failures, on_replies
         self.changed = Signal()
         self.all: list[Link] = []
         """Those that take part in the epoch."""
@@ -128,7 +128,7 @@ class Links:
         link = None
         try:
             with trio.move_on_after(CONNECT_S_MAX):
-                link = Link(store, await self._connect(store), self._on_heard)
+                link = Link(store, await self._connect(store), self._pass_on_replies)
                 self._nursery.start_soon(link.run)
                 status: Status = unpack(await link.ask(HELLO, body=pack(self._hello(store))).get(), Status)
                 found, link = (link, status), None
@@ -140,8 +140,8 @@ class Links:
                 link.fail("it does not answer")
         return None
 
-    def _on_heard(self, link: Link) -> None:
-        self._heard(link)
+    def _pass_on_replies(self, link: Link) -> None:
+        self._on_replies(link)
         self.changed.notify()
 
     def close(self) -> None:
@@ -164,11 +164,11 @@ class Links:
         self._batches = {link: link.batch_count for link in self.alive if link.waiting}
         self._silent = Counter({link: self._silent[link] + 1 for link in quiet})
         self._lagging = Counter({link: self._lagging[link] + are_enough for link in quiet})
-        patience_s = self.failures.patience_s
+        timeout_s = self.failures.timeout_s
         for link in quiet:
-            if self._silent[link] * TICK_S >= patience_s:
-                self.failures.ran_out(patience_s)
-                link.fail(f"it has not answered for {patience_s:.0f} s")
+            if self._silent[link] * TICK_S >= timeout_s:
+                self.failures.note_timeout(timeout_s)
+                link.fail(f"it has not answered for {timeout_s:.0f} s")
             elif (self._lagging[link] + 1) * TICK_S >= LAG_S_MAX and link.store not in self.needed:
                 self.failures.note_lag(link.store)
                 link.fail(f"it has not answered for {LAG_S_MAX:.0f} s")

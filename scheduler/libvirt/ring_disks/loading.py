@@ -36,7 +36,7 @@ def has_same_inodes(identity: str, other: str) -> bool:
     return bool(identity) and identity.partition(" ")[2] == other.partition(" ")[2]
 
 
-def distrust(files: Files) -> None:
+def mark_restored(files: Files) -> None:
     """Durably note that the files are not those that joined. Raises OSError."""
     if (stored := header.load(files)) is not None and stored.identity:
         header.save(files, replace(stored, identity=""))
@@ -48,12 +48,12 @@ def load(files: Files, table: stamps.Stamps, geometry: Geometry) -> Loaded:
     identity = files.identity()
     sizes = files.sizes()
     has_table = table.load(sizes.get(stamps.NAME, 0))
-    cold = table.values.keys() - table.hot if has_table else set()
-    checked = cold - table.unchecked
+    clean = table.values.keys() - table.dirty if has_table else set()
+    checked = clean - table.unchecked
     short = {name for key in checked for name, end in region_ends(key, geometry).items() if sizes.get(name, 0) < end}
-    is_whole = not short and all(file_name(split_key(key)[0]) in sizes for key in cold)
+    is_whole = not short and all(file_name(split_key(key)[0]) in sizes for key in clean)
     if not is_whole:
-        distrust(files)
+        mark_restored(files)
     is_trusted = is_whole and stored.identity == identity
     if not (is_trusted and has_table) or _has_data_without_stamp(files, table, sizes, geometry):
         checked = {key for key in checked if _has_sums(key, sizes, geometry)}

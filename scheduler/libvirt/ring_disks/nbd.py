@@ -59,7 +59,7 @@ class Connection:
         self._is_structured = False
         self._reading_bytes = 0
         self._volume: Volume | None = None
-        self._open: set[int] = set()
+        self._open_cookies: set[int] = set()
         """The cookies of the requests that the volume has."""
         self._waiting = trio.CancelScope()
         self._failing_until_s = 0.0
@@ -70,7 +70,7 @@ class Connection:
 
     def fail_requests(self, for_s: float) -> None:
         """See `FailRequests`. A failed write may still take effect, but only before the client's next one."""
-        failed, self._open = self._open, set()  # a new set, since the client uses these cookies again
+        failed, self._open_cookies = self._open_cookies, set()  # a new set, since the client uses these cookies again
         for cookie in failed:
             self._fail(cookie, errno.EIO)
         self._without_room.clear()
@@ -147,7 +147,7 @@ class Connection:
                     break
                 data, at = buffer[at + _REQUEST.size : end], end
                 if kind == _DISCONNECT:
-                    await self._until(lambda: len(self._open) <= len(self._without_room))
+                    await self._until(lambda: len(self._open_cookies) <= len(self._without_room))
                     return
                 if self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
                     with trio.CancelScope() as self._waiting:
@@ -184,7 +184,7 @@ class Connection:
                 self._pipe.send(_CHUNK.pack(_CHUNK_MAGIC, _LAST, _STATUS, cookie, 12) + struct.pack(">III", 1, *extent))
             elif kind == _FLUSH and not export.opening.server_id and not export.has_written:
                 self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
-            elif isinstance(volume := await export.local(writes=kind != _READ), Volume):
+            elif isinstance(volume := await export.locate(writes=kind != _READ), Volume):
                 self._pipe.require_open()  # a dead client's writes must not overtake its successor's
                 self._submit(export, volume, flags, kind, cookie, offset, length, data)
             else:
@@ -196,25 +196,27 @@ class Connection:
         self, export: Export, volume: Volume, flags: int, kind: int, cookie: int, offset: int, length: int, data: Buffer
     ) -> None:
         self._volume = volume
-        self._open.add(cookie)
+        self._open_cookies.add(cookie)
         if kind == _READ:
             self._reading_bytes += length
-            volume.read(export.chain, offset, length, partial(self._got, self._open, cookie, offset, length))
+            volume.read(
+                export.chain, offset, length, partial(self._on_read, self._open_cookies, cookie, offset, length)
+            )
         elif kind == _FLUSH:
-            volume.stream.flush(partial(self._done, self._open, cookie))
+            volume.stream.flush(partial(self._on_done, self._open_cookies, cookie))
         elif kind == _WRITE and (volume.stream.is_full or self._without_room):
-            self._wait_for_room(export, volume, flags, cookie, offset, data)
+            self._put_write_aside(export, volume, flags, cookie, offset, data)
         else:
-            done = partial(self._done, self._open, cookie)
+            done = partial(self._on_done, self._open_cookies, cookie)
             volume.write(
                 export.chain[0], offset, length, data if kind == _WRITE else None, done, syncs=bool(flags & _FUA)
             )
 
-    def _wait_for_room(
+    def _put_write_aside(
         self, export: Export, volume: Volume, flags: int, cookie: int, offset: int, data: Buffer
     ) -> None:
         if not export.opening.server_id or self._waiting_bytes > _WAITING_BYTES_MAX:
-            self._open.remove(cookie)
+            self._open_cookies.remove(cookie)
             self._fail(cookie, errno.ENOSPC)
             return
         self._without_room.append((volume, flags, cookie, offset, bytes(data)))
@@ -227,28 +229,28 @@ class Connection:
             await self._put_aside.until(lambda: self._without_room)
             first = self._without_room[0]
             volume, flags, cookie, offset, data = first
-            await export.with_room(volume)
+            await export.wait_for_room(volume)
             if self._without_room and self._without_room[0] is first:
                 self._pipe.require_open()
                 self._without_room.popleft()
                 self._waiting_bytes -= len(data)
-                done = partial(self._done, self._open, cookie)
+                done = partial(self._on_done, self._open_cookies, cookie)
                 volume.write(export.chain[0], offset, len(data), data, done, syncs=bool(flags & _FUA))
 
-    def _done(self, among: set[int], cookie: int, is_done: bool) -> None:
-        if among is not self._open:
+    def _on_done(self, open_cookies: set[int], cookie: int, is_done: bool) -> None:
+        if open_cookies is not self._open_cookies:
             return
-        among.discard(cookie)
+        open_cookies.discard(cookie)
         if is_done:
             self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
         else:  # the writer has ended: the client connects again, and repeats the request
             self._pipe.close()
 
-    def _got(self, among: set[int], cookie: int, offset: int, length: int, data: Buffer | None) -> None:
+    def _on_read(self, open_cookies: set[int], cookie: int, offset: int, length: int, data: Buffer | None) -> None:
         self._reading_bytes -= length
-        if among is not self._open:
+        if open_cookies is not self._open_cookies:
             return
-        among.discard(cookie)
+        open_cookies.discard(cookie)
         if data is None and self._volume is not None and self._volume.stream.is_ended:
             self._pipe.close()
         elif data is None:

@@ -35,7 +35,7 @@ _KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 5, socket.TC
 log = structlog.get_logger("scheduler.disks")
 
 
-class _Exact:
+class _ExactStream:
     """As much of a trio stream as `Frames.prove_key` needs."""
 
     def __init__(self, pipe: SocketPipe) -> None:
@@ -70,7 +70,7 @@ class Sockets:
             ours, theirs = socket.socketpair()
             enlarge_buffers(ours)
             enlarge_buffers(theirs)
-            self._serve(theirs)
+            self._start_thread(theirs)
             return SocketPipe(ours)
         host, port = split_address(address)
         try:
@@ -97,7 +97,9 @@ class Sockets:
             raise
         pipe = SocketPipe(connection)
         try:
-            await Frames(cast("trio.abc.Stream", _Exact(pipe))).prove_key(self._access.key, as_agent=server is None)
+            await Frames(cast("trio.abc.Stream", _ExactStream(pipe))).prove_key(
+                self._access.key, as_agent=server is None
+            )
         except BaseException:
             pipe.close()
             raise
@@ -109,14 +111,14 @@ class Sockets:
             with trio.fail_after(CONNECT_S):
                 if await stream.socket.recv(1, socket.MSG_PEEK) == _FOR_A_COPY:
                     await stream.socket.recv(1)
-                    self._serve((await self._secured(socket.socket(fileno=stream.socket.detach()), None)).socket)
+                    self._start_thread((await self._secured(socket.socket(fileno=stream.socket.detach()), None)).socket)
                     return
             tls = self._access.server_tls
             await answer(
                 stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
             )
 
-    def _serve(self, connection: socket.socket) -> None:
+    def _start_thread(self, connection: socket.socket) -> None:
         connection.setblocking(True)
         thread = threading.Thread(target=self._answer, args=(connection,), name="copy", daemon=True)
         with self._lock:
@@ -130,7 +132,7 @@ class Sockets:
     def _answer(self, connection: socket.socket) -> None:
         session = Session(self._find, connection.sendall)
         try:
-            _feed(connection, session)
+            _answer_requests(connection, session)
         except OSError:
             pass
         except Exception:
@@ -160,7 +162,7 @@ class Sockets:
             thread.join(wait_s / len(threads))
 
 
-def _feed(connection: socket.socket, session: Session) -> None:
+def _answer_requests(connection: socket.socket, session: Session) -> None:
     view, count, needed = memoryview(bytearray(_BUFFER_BYTES)), 0, 1
     while received := connection.recv_into(view[count:]):
         if (count := count + received) < needed:

@@ -21,7 +21,15 @@ from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, TryAgain
 from scheduler.libvirt.calls.ring import Configure, RingConfig
 from scheduler.libvirt.change_log import ChangeLog
 from scheduler.libvirt.locks import Locks
-from scheduler.libvirt.ring_disks.catalog import Catalog, Group, Listing, RunningWriter, brief, catalog_of, copy_key
+from scheduler.libvirt.ring_disks.catalog import (
+    Catalog,
+    Group,
+    Listing,
+    RunningWriter,
+    catalog_of,
+    copy_key,
+    without_tracking,
+)
 from scheduler.libvirt.ring_disks.disk_list import DiskList
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
@@ -33,7 +41,7 @@ from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.ring_disks.volume import Volume
 from scheduler.libvirt.ring_disks.witness import Witness
-from scheduler.libvirt.ring_disks.writer import Surroundings, Writer
+from scheduler.libvirt.ring_disks.writer import Writer, WriterContext
 
 ELECTION_S_MAX: Final = 30.0
 """How long a call waits for a writer that has no epoch and repairs nothing."""
@@ -57,7 +65,7 @@ class Machine:
 
 
 @dataclass
-class Opened:
+class OpenSet:
     """A replica set whose writer runs here."""
 
     writer: Writer
@@ -68,7 +76,7 @@ class Opened:
     used_s: float = 0.0
     """When it was last used, or last worked."""
     is_busy: bool = False
-    """Whether a merge, or the end of its tenure, is under way."""
+    """Whether a merge, or the release of its write lock, is under way."""
 
 
 class Node:
@@ -81,7 +89,7 @@ class Node:
         self.store_locks = Locks()
         self.peers: dict[str, Peer] = {}
         self.witness = Witness()
-        self.opened: dict[str, Opened] = {}
+        self.opened: dict[str, OpenSet] = {}
         self.changed = Signal()
         """When the listing or the catalog has."""
         self.pace = Pace(lambda: self.guest_requests)
@@ -115,7 +123,7 @@ class Node:
             if host not in self.peers:
                 self.peers[host] = Peer(host, store.host_name, store.address, machine.network, self._peer_changed)
                 self.nursery.start_soon(self.peers[host].follow)
-        self._tell_witness()
+        self._update_witness()
         self.listing_changed()
         return new
 
@@ -132,17 +140,17 @@ class Node:
         self._is_catalog_current = False
         self.changed.notify()
 
-    def _tell_witness(self) -> None:
+    def _update_witness(self) -> None:
         heard = {host: peer.listing.run for host, peer in self.peers.items() if peer.listing}
         self.witness.update(self.config, {self.host: self.run, **heard}, trio.current_time())
 
     def _peer_changed(self) -> None:
-        self._tell_witness()
-        if self._silent() != self._listed_silent:
+        self._update_witness()
+        if self._silent_hosts() != self._listed_silent:
             self.listing_changed()
         self._catalog_changed()
 
-    def _silent(self) -> set[str]:
+    def _silent_hosts(self) -> set[str]:
         return {host for host, peer in self.peers.items() if peer.is_silent}
 
     @property
@@ -168,7 +176,7 @@ class Node:
 
     def _note_statuses(self, statuses: list[Status]) -> None:
         """Enter the copies that have changed since the last listing, under a new generation."""
-        log, silent = self._listed, self._silent()
+        log, silent = self._listed, self._silent_hosts()
         gone, come = differing(self._statuses, statuses)
         if silent != self._listed_silent:
             come = statuses
@@ -176,7 +184,7 @@ class Node:
         for key in sorted({*map(copy_key, gone)} - {*map(copy_key, come)}):
             log.remove(key)
         for status in come:
-            listed = brief(replace(status, writer="") if status.writer in silent else status)
+            listed = without_tracking(replace(status, writer="") if status.writer in silent else status)
             if listed != log.values.get(copy_key(status)):
                 log.put(copy_key(status), listed)
         self.generation = log.version
@@ -242,11 +250,11 @@ class Node:
             raise OSError(errno.EHOSTUNREACH, "its host does not answer")
         return await peer.connect()
 
-    def open(self, group: str, known: Record, *, founds: bool = False) -> Opened:
+    def open(self, group: str, known: Record, *, founds: bool = False) -> OpenSet:
         """The set's writer on this host. If there is none, one starts."""
         if (opened := self.opened.get(group)) is None or opened.writer.stream.is_ended:
             machine = self.machine
-            around = Surroundings(
+            context = WriterContext(
                 self.host,
                 self._connect,
                 lambda sr: sr in self.stores,
@@ -257,13 +265,13 @@ class Node:
                 lambda: self.config.checksums,
                 machine.geometry,
             )
-            opened = self.opened[group] = Opened(Writer(group, known, around, founds=founds))
+            opened = self.opened[group] = OpenSet(Writer(group, known, context, founds=founds))
             self.nursery.start_soon(self._run, opened)
             self.listing_changed()
         opened.used_s = trio.current_time()
         return opened
 
-    async def _run(self, opened: Opened) -> None:
+    async def _run(self, opened: OpenSet) -> None:
         try:
             with opened.scope:
                 await opened.writer.run()
@@ -272,7 +280,7 @@ class Node:
         finally:
             self.close(opened)
 
-    def close(self, opened: Opened) -> None:
+    def close(self, opened: OpenSet) -> None:
         """End a writer at once. Requests in flight fail."""
         opened.scope.cancel()
         if self.opened.get(opened.writer.group) is opened:
@@ -280,7 +288,7 @@ class Node:
             self.listing_changed()
 
     @asynccontextmanager
-    async def using(self, opened: Opened) -> AsyncIterator[Opened]:
+    async def using(self, opened: OpenSet) -> AsyncIterator[OpenSet]:
         """Keep a writer open for a call. Raises Unreachable if it is without copies for long."""
 
         async def watch() -> None:
@@ -305,7 +313,7 @@ class Node:
             opened.user_count -= 1
             opened.used_s = trio.current_time()
 
-    async def claim(self, opened: Opened, check: Callable[[Layout], object] | None = None) -> Volume:
+    async def claim(self, opened: OpenSet, check: Callable[[Layout], object] | None = None) -> Volume:
         """The set's volume. Raises TryAgain if another host holds it, unless `check` decides instead."""
 
         def is_ours(layout: Layout) -> None:
@@ -321,8 +329,8 @@ class Node:
                 (check or is_ours)(opened.volume.layout)
             return opened.volume
 
-    async def release(self, opened: Opened) -> None:
-        """End a tenure in order, if there is one. Raises nothing."""
+    async def release(self, opened: OpenSet) -> None:
+        """Release the set's write lock in order, if this host has it. Raises nothing."""
         try:
             if opened.volume is not None and not opened.volume.is_over:
                 async with self.using(opened):

@@ -24,7 +24,7 @@ from scheduler.libvirt.ring_disks.catalog import Group, checked_stores, choose_s
 from scheduler.libvirt.ring_disks.exports import TOOL_S_MAX, Export
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
-from scheduler.libvirt.ring_disks.node import Node, Opened
+from scheduler.libvirt.ring_disks.node import Node, OpenSet
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import data_runs
 from scheduler.libvirt.ring_disks.stream import ignore
@@ -35,9 +35,9 @@ T = TypeVar("T")
 
 HANDOVER_S_MAX: Final = 3.0
 """How long a holder has to give a disk up in order, before it is taken."""
-_GLANCE_S: Final = 1.0
+_REFRESH_S_MAX: Final = 1.0
 _ATTEMPTS: Final = 3
-_LOOK_BYTES: Final = 1 << 30
+_SCAN_BYTES: Final = 1 << 30
 
 
 class Stale(TryAgain):
@@ -50,7 +50,7 @@ class Stale(TryAgain):
 @dataclass
 class Step:
     node: Node
-    opened: Opened
+    opened: OpenSet
     serial: int
 
     def check(self, layout: Layout) -> Layout:
@@ -60,7 +60,7 @@ class Step:
         return layout
 
     async def change(self, change: Change, volume: Volume | None = None) -> Volume:
-        """Take the tenure, and change the layout."""
+        """Take the write lock, and change the layout."""
         volume = volume or await self.node.claim(self.opened)
         await volume.change(lambda layout: replace(change(self.check(layout)), serial=self.serial + 1))
         self.serial += 1
@@ -77,11 +77,11 @@ async def _change(step: Step, call: ring.ChangeRingDisk) -> None:
             raise Refused(f"the id and the size of disk {entry.disk.name} cannot be changed that way")
         return layout.with_entry(replace(entry, disk=call.disk))
 
-    volume = await step.node.claim(step.opened, changed if _takes(call) else None)
+    volume = await step.node.claim(step.opened, changed if _is_takeover(call) else None)
     await step.change(changed, volume)
 
 
-def _takes(call: object) -> bool:
+def _is_takeover(call: object) -> bool:
     return isinstance(call, ring.ChangeRingDisk) and call.seen.holder not in ("", call.disk.holder)
 
 
@@ -159,7 +159,7 @@ async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source
         raise
 
 
-async def _in_time(reading: Awaitable[T]) -> T:
+async def _with_timeout(reading: Awaitable[T]) -> T:
     with trio.move_on_after(TOOL_S_MAX):
         return await reading
     raise Unreachable("too few copies of the disk that is to be copied answer")
@@ -168,11 +168,11 @@ async def _in_time(reading: Awaitable[T]) -> T:
 async def _fill(volume: Volume, spare: int, source: Export, size_bytes: int, geometry: Geometry) -> None:
     offset = 0
     while offset < size_bytes:
-        end = min(offset + _LOOK_BYTES, size_bytes)
-        found = await _in_time(source.next_data(offset, end))
+        end = min(offset + _SCAN_BYTES, size_bytes)
+        found = await _with_timeout(source.next_data(offset, end))
         first, offset = found or (end, end)
         for start in range(first, offset, geometry.page_bytes):
-            data = bytes(await _in_time(source.read(start, min(geometry.page_bytes, offset - start))))
+            data = bytes(await _with_timeout(source.read(start, min(geometry.page_bytes, offset - start))))
             await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)
             if volume.is_over or volume.layout.spare != spare:
                 raise Stale
@@ -224,7 +224,7 @@ async def _delete(step: Step, call: ring.DeleteRingDisk) -> None:
 
     if len(step.opened.writer.record.layout.entries) > 1:
         await step.change(without)
-    else:  # without a tenure, which would wait for a repair
+    else:  # without the write lock, which would wait for a repair
         await step.opened.writer.change(deleted)
         step.node.close(step.opened)
 
@@ -307,7 +307,7 @@ async def _route(node: Node, group: Group, call: Call[None]) -> None:
         await _run_here(node, group, serial, call)
         return
     message = Forwarded(type(call).__name__, pack(call), group.id, serial)
-    if not _takes(call):
+    if not _is_takeover(call):
         try:
             await node.peer(home).call(message, 3 * HANDOVER_S_MAX)
         except trio.TooSlowError:
@@ -316,7 +316,7 @@ async def _route(node: Node, group: Group, call: Call[None]) -> None:
     with suppress(HypervisorError, trio.TooSlowError):
         peer, silent_s = node.peer(home), node.witness.report(trio.current_time()).silent_s.get(home, 0.0)
         if peer.is_silent and silent_s < FAILOVER_AFTER_S_MIN:  # a failover would wait for each disk in turn
-            with trio.move_on_after(_GLANCE_S):  # it may just have restarted
+            with trio.move_on_after(_REFRESH_S_MAX):  # it may just have restarted
                 await peer.refresh()
         with trio.move_on_after(HANDOVER_S_MAX):
             if not peer.is_silent:
@@ -369,7 +369,7 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
         return record if record.layout.entries else replace(record, layout=Layout().with_top(disk, 0))
 
     def confirmed(record: Record) -> Record:
-        is_in_use = record.layout.serial > 0 or record.tenure is not None
+        is_in_use = record.layout.serial > 0 or record.write_lock is not None
         return record if is_in_use else replace(record, layout=replace(record.layout, serial=1))
 
     async with node.using(node.open(group, Record(stores, created_s=node.machine.now_s()), founds=True)) as opened:

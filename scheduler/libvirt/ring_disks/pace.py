@@ -17,7 +17,7 @@ _REST_S_MAX: Final = 1.0
 
 
 @asynccontextmanager
-async def at_once(size_bytes: int) -> AsyncIterator[None]:
+async def unthrottled(size_bytes: int) -> AsyncIterator[None]:
     """The `Turn` of a repair that a guest waits for."""
     yield
 

@@ -15,7 +15,7 @@ FULL: Final = "its file system is full"
 
 
 @dataclass(frozen=True, slots=True)
-class Tenure:
+class WriteLock:
     """The right of one writer to change data. `token` is random."""
 
     host: str
@@ -50,8 +50,8 @@ class Record:
     members: tuple[str, ...]
     version: int = 0
     layout: Layout = field(default_factory=Layout)
-    tenure: Tenure | None = None
-    """None after a writer has ended in order."""
+    tenure: WriteLock | None = None
+    """See `write_lock`. Headers and messages have it under this name."""
     incoming: str = ""
     """A store whose copy is to take the place of the one in `outgoing`."""
     outgoing: str = ""
@@ -67,6 +67,15 @@ class Record:
     bad_blocks: tuple[BadBlocks, ...] = ()
     unverified_count: int = 0
     """How many blocks got a checksum that no second copy had confirmed."""
+
+    @property
+    def write_lock(self) -> WriteLock | None:
+        """The lock of the only writer that may change data. None after a writer has ended in order."""
+        return self.tenure
+
+    def with_write_lock(self, write_lock: WriteLock | None) -> Record:
+        """Return the record with that write lock, or with none."""
+        return replace(self, tenure=write_lock)
 
     @property
     def stores(self) -> tuple[str, ...]:

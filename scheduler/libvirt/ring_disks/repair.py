@@ -40,7 +40,7 @@ class Unreadable(LinkFailed):
     """A block that a repair needs cannot be read from any copy that answers."""
 
 
-async def differing(source: Link, target: Link, files: Collection[int]) -> list[int]:
+async def differing_regions(source: Link, target: Link, files: Collection[int]) -> list[int]:
     """The keys of the regions in which two copies may differ."""
     answers = source.ask(STAMPS), target.ask(STAMPS)
     ours, theirs = [dict(PAIR.iter_unpack(await answer.get())) for answer in answers]
@@ -49,7 +49,7 @@ async def differing(source: Link, target: Link, files: Collection[int]) -> list[
 
 
 @dataclass(frozen=True)
-class Party:
+class Participants:
     """The copies that take part in a comparison."""
 
     purpose: Purpose
@@ -62,14 +62,14 @@ class Party:
     def source(self) -> Link:
         return next(iter(self.ranks))
 
-    def is_changed(self, link: Link) -> bool:
+    def is_corrected(self, link: Link) -> bool:
         """Tell whether a copy is corrected, or is only a witness."""
         is_current = self.purpose is not Purpose.ELECTION and self.ranks[link] is Rank.BEST
         return is_current or link in (self.source, self.target)
 
-    def circles(self) -> list[list[Link]]:
+    def tiers(self) -> list[list[Link]]:
         """Return whom to ask: a source and its target, then all of the source's epoch, then all."""
-        witnesses = [link for link in self.ranks if not link.failure or self.is_changed(link)]
+        witnesses = [link for link in self.ranks if not link.failure or self.is_corrected(link)]
         voters = [link for link in witnesses if self.ranks[link] is not Rank.OLDER or link is self.target]
         return [voters if self.target is None else [self.source, self.target], voters, witnesses]
 
@@ -92,7 +92,7 @@ class Outcome:
 class _Page:
     """One comparison in progress."""
 
-    party: Party
+    party: Participants
     file: int
     offset: int
     block_bytes: int
@@ -140,17 +140,19 @@ class Repair:
     """As at the last page. If not, the first circle would be asked in vain."""
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
-    async def region(self, party: Party, key: int) -> None:
+    async def repair_region(self, party: Participants, key: int) -> None:
         """Make one region of the target right, and its stamp equal to the source's."""
         source, target = party.source, party.target
         assert target is not None
         file, region = split_key(key)
         start = region * self.geometry.region_bytes
         is_checked = self.checksums
-        pages = [] if await self._has_equal_sums(source, target, file, start) else await self.pages(party, key)
+        pages = (
+            [] if await self._has_equal_sums(source, target, file, start) else await self.pages_with_data(party, key)
+        )
         for page in pages:
             async with self.turn(self.geometry.page_bytes):
-                outcome = await self.page(party, file, page)
+                outcome = await self.repair_page(party, file, page)
                 is_checked &= outcome.is_checked
                 self._unsynced_pages += outcome.has_copied
                 if self._unsynced_pages >= _PAGES_PER_SYNC:
@@ -179,40 +181,40 @@ class Repair:
         ours, theirs = [await answer.get() for answer in answers]
         return bool(ours) and ours == theirs
 
-    async def scrub_region(self, party: Party, key: int) -> int:
+    async def scrub_region(self, party: Participants, key: int) -> int:
         """Correct one region of the current copies, and give it its checksums. Return how many blocks stay in doubt."""
         file, region = split_key(key)
         doubtful_count = 0
         is_checked = self.checksums
-        for page in await self.pages(party, key):
+        for page in await self.pages_with_data(party, key):
             async with self.turn(self.geometry.page_bytes):
                 outcome = await self.scrub_page(party, file, page)
             doubtful_count += outcome.doubtful_count
             is_checked &= outcome.is_checked
         if is_checked:
             start = region * self.geometry.region_bytes
-            for answer in [link.ask(messages.CHECKED, file, start) for link in party.circles()[0]]:
+            for answer in [link.ask(messages.CHECKED, file, start) for link in party.tiers()[0]]:
                 await answer.get()
         return doubtful_count
 
-    async def scrub_page(self, party: Party, file: int, page: int) -> Outcome:
+    async def scrub_page(self, party: Participants, file: int, page: int) -> Outcome:
         """Correct one page of the current copies. If the guest's writes get in the way, they wait for a second attempt."""
-        outcome = await self.page(party, file, page)
+        outcome = await self.repair_page(party, file, page)
         if not outcome.is_checked and outcome.is_final:
-            outcome = await self.page(party, file, page, holds=True)
+            outcome = await self.repair_page(party, file, page, holds=True)
         return outcome
 
-    async def pages(self, party: Party, key: int) -> list[int]:
+    async def pages_with_data(self, party: Participants, key: int) -> list[int]:
         """Return the offsets of a region's pages in which the target or a copy of the source's epoch has data."""
         file, region = split_key(key)
         size, page_bytes = self.geometry.region_bytes, self.geometry.page_bytes
         pages: set[int] = set()
-        for answer in [link.ask(EXTENTS, file, region * size, size, size) for link in party.circles()[1]]:
+        for answer in [link.ask(EXTENTS, file, region * size, size, size) for link in party.tiers()[1]]:
             for start, end in PAIR.iter_unpack(await answer.get()):
                 pages.update(range(start - start % page_bytes, end, page_bytes))
         return sorted(pages)
 
-    async def page(self, party: Party, file: int, offset: int, *, holds: bool = False) -> Outcome:
+    async def repair_page(self, party: Participants, file: int, offset: int, *, holds: bool = False) -> Outcome:
         """Compare one page, and correct it. With `holds`, guests' requests wait meanwhile."""
         async with self._lock:
             for _ in range(_ATTEMPTS):
@@ -222,15 +224,15 @@ class Repair:
                         await self._correct(page, plan)
                     except _ReadFailed:
                         continue
-                self._note(page, plan)
+                self._note_findings(page, plan)
                 return page.outcome
         raise Unreadable(f"byte {offset:,} of layer {file // 2} cannot be read reliably")
 
     # ------------------------------------------------------------------------------------------------------ comparing
 
-    async def _compare(self, party: Party, file: int, offset: int, written: Spans) -> tuple[_Page, Plan]:
+    async def _compare(self, party: Participants, file: int, offset: int, written: Spans) -> tuple[_Page, Plan]:
         """Ask no more copies than it takes to be sure."""
-        pair, voters, everybody = party.circles()
+        pair, voters, everybody = party.tiers()
         links = pair if self.checksums and self._is_source_checked else voters
         views = await self._views(party, links, file, offset)
         self._is_source_checked = views[0].is_checked
@@ -245,11 +247,11 @@ class Repair:
         block_bytes = self.geometry.grain_bytes if self.checksums else self.geometry.block_bytes
         return _Page(party, file, offset, block_bytes, links, views, written), plan
 
-    def _plan(self, party: Party, links: list[Link], views: list[View]) -> Plan:
-        changing = [at for at, link in enumerate(links) if party.is_changed(link)]
+    def _plan(self, party: Participants, links: list[Link], views: list[View]) -> Plan:
+        changing = [at for at, link in enumerate(links) if party.is_corrected(link)]
         return plan_page(views, changing, party.purpose, checksums=self.checksums)
 
-    async def _views(self, party: Party, links: Sequence[Link], file: int, offset: int) -> list[View]:
+    async def _views(self, party: Participants, links: Sequence[Link], file: int, offset: int) -> list[View]:
         kind = messages.CHECK if self.checksums else messages.DIGESTS
         answers = [link.ask(kind, file, offset, self.geometry.page_bytes) for link in links]
         views = []
@@ -336,7 +338,7 @@ class Repair:
         start = page.span(index)[0]
         whole = missing = sectors_touched(0, page.block_bytes)
         changing = [
-            (link, view) for link, view in zip(page.links, page.views, strict=True) if page.party.is_changed(link)
+            (link, view) for link, view in zip(page.links, page.views, strict=True) if page.party.is_corrected(link)
         ]
         for holder, held in zip(page.links, page.views, strict=True):
             if held.rank is not Rank.BEST or not held.lost_sectors(index):
@@ -371,7 +373,7 @@ class Repair:
             return
         for index in indexes:
             start, end = page.span(index)
-            for link in filter(page.party.is_changed, page.links):
+            for link in filter(page.party.is_corrected, page.links):
                 self._mark_lost(page, link, start, sectors_touched(0, page.block_bytes))
             page.outcome.lost += page.written.gaps(start, end)
 
@@ -382,7 +384,7 @@ class Repair:
             return
         size = self.geometry.grain_bytes
         voters = [link for link in page.links if page.party.ranks[link] is not Rank.OLDER]
-        changing = [link for link in page.links if page.party.is_changed(link)]
+        changing = [link for link in page.links if page.party.is_corrected(link)]
         for start in range(*page.span(index), size):
             bodies = [await link.ask(READ, page.file, start, size).readable() for link in voters]
             data = next((body for body in bodies if body is not None), None)
@@ -391,7 +393,7 @@ class Repair:
             for link in changing:
                 self._put(link, page.file, start, data or bytes(size), page.written, self._tag(page, link))
 
-    def _note(self, page: _Page, plan: Plan) -> None:
+    def _note_findings(self, page: _Page, plan: Plan) -> None:
         findings = self.findings
         for at, count in plan.bad.items():
             findings.bad[page.links[at].store] += count

@@ -14,13 +14,13 @@ from typing import Final, Protocol
 import structlog
 import trio
 
-from scheduler.libvirt.ring_disks.findings import LOSSES_MAX, Findings, joined, on_the_disk
+from scheduler.libvirt.ring_disks.findings import LOSSES_MAX, Findings, coalesced, on_the_disk
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, data_file, map_file
 from scheduler.libvirt.ring_disks.link import Signal
 from scheduler.libvirt.ring_disks.messages import PAIR, STAMPS, UNCHECKED, split_key
 from scheduler.libvirt.ring_disks.record import Loss, Record
-from scheduler.libvirt.ring_disks.repair import Outcome, Party, Repair
+from scheduler.libvirt.ring_disks.repair import Outcome, Participants, Repair
 from scheduler.libvirt.ring_disks.spans import Span, Spans, bit_runs
 from scheduler.libvirt.ring_disks.stream import Lost, Stream
 
@@ -28,12 +28,12 @@ AGAIN_S: Final = 5.0
 """The least time between two looks at lost ranges that the guest may have written, and between two reports of counts."""
 _REST_FACTOR: Final = 10.0
 """After such a look, or a listing, it rests this many times as long as it took."""
-_LOOK_PAGES_MAX: Final = 1024
+_RECHECK_PAGES_MAX: Final = 1024
 
 log = structlog.get_logger("scheduler.disks")
 
 
-class Writing(Protocol):
+class ScrubbedWriter(Protocol):
     """What a scrubber needs of its writer."""
 
     group: str
@@ -53,7 +53,7 @@ class _Scrub:
 class Scrubber:
     """It outlasts elections. Coroutines raise LinkFailed and Superseded."""
 
-    def __init__(self, writer: Writing, geometry: Geometry, now_s: Callable[[], float]) -> None:
+    def __init__(self, writer: ScrubbedWriter, geometry: Geometry, now_s: Callable[[], float]) -> None:
         self._writer = writer
         self._stream = writer.stream
         self._geometry = geometry
@@ -84,10 +84,10 @@ class Scrubber:
     def is_working(self) -> bool:
         """Whether it has work, so that its writer must stay."""
         has_news = self.findings.has_counts or self.findings.has_new_losses or bool(self._stream.damaged)
-        return self._is_active or self.is_scrubbing or has_news or self._must_look
+        return self._is_active or self.is_scrubbing or has_news or self._must_recheck
 
     @property
-    def _must_look(self) -> bool:
+    def _must_recheck(self) -> bool:
         return bool(self.findings.lost) and self._seen != (self._stream.position, self._writer.record.layout)
 
     @property
@@ -99,25 +99,25 @@ class Scrubber:
         self._scrub = self._scrub or _Scrub()
         self._writer.changed.notify()
 
-    async def run(self, repair: Repair, party: Party) -> None:
+    async def run(self, repair: Repair, party: Participants) -> None:
         """Work for one epoch, until cancelled."""
         self._is_active = True
         try:
-            await self._look_at_losses(repair, party)
+            await self._recheck_losses(repair, party)
             await self._add_checksums(repair, party)
-            look_s = trio.current_time() + AGAIN_S
+            recheck_s = trio.current_time() + AGAIN_S
             while True:
                 await self._heal(repair, party)
                 if self._scrub is not None:
                     await self._finish_scrub(self._scrub, repair, party)
-                if self._must_look and (began_s := trio.current_time()) >= look_s:
-                    await self._look_at_losses(repair, party)
-                    look_s = trio.current_time() + max(AGAIN_S, _REST_FACTOR * (trio.current_time() - began_s))
-                await self._rest()
+                if self._must_recheck and (began_s := trio.current_time()) >= recheck_s:
+                    await self._recheck_losses(repair, party)
+                    recheck_s = trio.current_time() + max(AGAIN_S, _REST_FACTOR * (trio.current_time() - began_s))
+                await self._wait_for_work()
         finally:
             self._is_active = self.is_all_checked = False
 
-    async def _rest(self) -> None:
+    async def _wait_for_work(self) -> None:
         self._is_active = False
         findings = self.findings
         with trio.CancelScope() as waiting:
@@ -129,7 +129,7 @@ class Scrubber:
             )
         self._is_active = True
 
-    async def _heal(self, repair: Repair, party: Party) -> None:
+    async def _heal(self, repair: Repair, party: Participants) -> None:
         """Correct the pages in which requests have met damage, and report what was found."""
         size = self._geometry.page_bytes
         while self._stream.damaged:
@@ -149,14 +149,14 @@ class Scrubber:
             await self.report()
         await self.report()
 
-    async def examine(self, repair: Repair, party: Party, file: int, page: int) -> Outcome:
+    async def examine(self, repair: Repair, party: Participants, file: int, page: int) -> Outcome:
         """Correct one page now, for a caller that needs to know what it has lost."""
         outcome = await repair.scrub_page(party, file, page)
         self._writer.changed.notify()
         return outcome
 
-    async def _finish_scrub(self, scrub: _Scrub, repair: Repair, party: Party) -> None:
-        for key in sorted(await self._keys(party, STAMPS) - scrub.done):
+    async def _finish_scrub(self, scrub: _Scrub, repair: Repair, party: Participants) -> None:
+        for key in sorted(await self._region_keys(party, STAMPS) - scrub.done):
             scrub.doubtful_count += await self._scrub_region(repair, party, key)
             scrub.done.add(key)
         await self.report(at_once=True)
@@ -166,26 +166,26 @@ class Scrubber:
         await self._writer.change(lambda record: replace(record, scrubbed_s=now_s, damage=damage))
         self._scrub = None
 
-    async def _add_checksums(self, repair: Repair, party: Party) -> None:
+    async def _add_checksums(self, repair: Repair, party: Participants) -> None:
         """Compare the regions that any copy has not checked, if all members are current."""
         if not repair.checksums:
             return
-        keys = await self._keys(party, UNCHECKED)
-        current = {link.store for link in party.circles()[0]}
+        keys = await self._region_keys(party, UNCHECKED)
+        current = {link.store for link in party.tiers()[0]}
         while keys and current.issuperset(party.members):
             for key in sorted(keys):
                 await self._scrub_region(repair, party, key)
-            if keys := await self._keys(party, UNCHECKED):
+            if keys := await self._region_keys(party, UNCHECKED):
                 await trio.sleep(AGAIN_S)
         self.is_all_checked = not keys
 
-    async def _keys(self, party: Party, kind: int) -> set[int]:
-        answers = [link.ask(kind) for link in party.circles()[0]]
+    async def _region_keys(self, party: Participants, kind: int) -> set[int]:
+        answers = [link.ask(kind) for link in party.tiers()[0]]
         bodies = [await answer.get() for answer in answers]
         files = self._writer.record.layout.files
         return {key for body in bodies for key, _ in PAIR.iter_unpack(body) if split_key(key)[0] in files}
 
-    async def _scrub_region(self, repair: Repair, party: Party, key: int) -> int:
+    async def _scrub_region(self, repair: Repair, party: Participants, key: int) -> int:
         await self._heal(repair, party)
         if split_key(key)[0] not in self._writer.record.layout.files:
             return 0
@@ -203,12 +203,12 @@ class Scrubber:
         for (file, page), spans in self.findings.by_page(record.lost).items():
             self.findings.lost.setdefault((file, page), spans)
 
-    async def _look_at_losses(self, repair: Repair, party: Party) -> None:
+    async def _recheck_losses(self, repair: Repair, party: Participants) -> None:
         """Compare the pages with losses again. The guest may have written them, or a copy may be back that has them."""
         self._read_losses()
         self._seen = self._stream.position, self._writer.record.layout
         files = self._writer.record.layout.files
-        for file, page in sorted(self.findings.lost)[:_LOOK_PAGES_MAX]:
+        for file, page in sorted(self.findings.lost)[:_RECHECK_PAGES_MAX]:
             self.findings.has_new_losses = True  # another layer may hide it by now
             if file in files:
                 async with repair.turn(self._geometry.page_bytes):
@@ -244,7 +244,7 @@ class Scrubber:
         misread = sorted(findings.misread)
 
         def reported(record: Record) -> Record:
-            if misread and record.tenure is None:  # otherwise its volume adds them
+            if misread and record.write_lock is None:  # otherwise its volume adds them
                 record = replace(record, layout=record.layout.with_written(misread))
             if not record.checksums or record.is_deleted:
                 return record
@@ -284,8 +284,8 @@ class Scrubber:
             await trio.lowlevel.checkpoint()
             readers = await self._readers(chains, file, page, spans)
             found = [Loss(file, *span, tuple(disks)) for span, disks in readers.items()]
-            own = joined([*own, *(loss for loss in found if live.intersection(loss.disks))])
-            others = joined([*others, *(loss for loss in found if live.isdisjoint(loss.disks))])[:LOSSES_MAX]
+            own = coalesced([*own, *(loss for loss in found if live.intersection(loss.disks))])
+            others = coalesced([*others, *(loss for loss in found if live.isdisjoint(loss.disks))])[:LOSSES_MAX]
             if len(own) > LOSSES_MAX:
                 break
         return (*own, *others)[:LOSSES_MAX]
@@ -317,7 +317,7 @@ class Scrubber:
             if each == chain[-1]:  # a root has no map
                 continue
             if each not in maps:
-                maps[each] = await self._bits(each, page)
+                maps[each] = await self._map_page(each, page)
             if (bits := maps[each]) is not None:
                 hidden |= everything ^ bits if each == layer else bits
         found = Spans()
@@ -325,7 +325,7 @@ class Scrubber:
             found.add(page + low * SECTOR_BYTES, page + high * SECTOR_BYTES)
         return found
 
-    async def _bits(self, layer: int, page: int) -> int | None:
+    async def _map_page(self, layer: int, page: int) -> int | None:
         """Return a page of a layer's map, or None if that is lost too."""
         size = self._geometry.page_bytes // SECTOR_BYTES // 8
         offset = page // self._geometry.page_bytes * size

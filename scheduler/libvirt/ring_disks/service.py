@@ -42,7 +42,7 @@ from scheduler.libvirt.wire import Access, Call, split_address
 STOP_S_MAX: Final = 2.0
 """The timeout for each step of an orderly end: the writers, the announcement, the copies' connections, the stamps."""
 PEERS_STOP_S: Final = 1.0
-"""How long the copies stay for other hosts' writers. Hosts that stop together need them to end their tenures."""
+"""How long the copies stay for other hosts' writers. Hosts that stop together need them to release their locks."""
 SWITCH_S: Final = 0.0005
 """How long one thread keeps the interpreter from another. A copy's thread needs it after each system call."""
 
@@ -67,7 +67,7 @@ class Service:
         self.sockets = Sockets(access, lambda sr: self.node.stores.get(sr))
         boot = boot_id() + (settings.boot_file.read_text() if settings.boot_file else "")
         blocking = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
-        soon = partial(_soon, trio.lowlevel.current_trio_token())
+        soon = partial(_call_soon, trio.lowlevel.current_trio_token())
         folder = partial(StoreFolder, settings.folder / ring.FOLDER)
         machine = Machine(self.sockets, folder, blocking, soon, boot, Random(), time.time)
         self.node: Node = Node(self.name, machine, nursery)
@@ -93,9 +93,9 @@ class Service:
     async def _configure(self, node: Node, call: ring.Configure) -> None:
         async with self._configuring:
             await handlers.configure(node, call)
-            await trio.to_thread.run_sync(self._store, call)
+            await trio.to_thread.run_sync(self._store_config, call)
 
-    def _store(self, call: ring.Configure) -> None:
+    def _store_config(self, call: ring.Configure) -> None:
         if read_record(self._config_file, ring.Configure) != call:
             write_record(self._config_file, call)
 
@@ -139,13 +139,13 @@ class Service:
         finally:
             del self._clients[client]
 
-    async def keep_stops(self) -> None:
+    async def keep_stopped_hosts_stored(self) -> None:
         """Store which hosts have stopped in order, whenever that changes. Runs until cancelled."""
         while True:
-            stored = await self._store_stops()
+            stored = await self._store_stopped_hosts()
             await self.node.changed.until(lambda: self.node.witness.stopped != stored)  # noqa: B023
 
-    async def _store_stops(self) -> dict[str, int]:
+    async def _store_stopped_hosts(self) -> dict[str, int]:
         """A full disk must not end the service. The other hosts know of the stops too."""
         runs = dict(self.node.witness.stopped)
         with suppress(HypervisorError, OSError):
@@ -162,7 +162,7 @@ class Service:
         self.node.witness.stop(trio.current_time())
         with trio.move_on_after(STOP_S_MAX):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._store_stops)
+                nursery.start_soon(self._store_stopped_hosts)
                 for peer in self.node.peers.values():
                     nursery.start_soon(tell, peer)
 
@@ -177,7 +177,11 @@ class Service:
         self.node.nursery.start_soon(close)
 
     async def end(self) -> None:
-        """End the tenures in order, so that backups stay incremental. Store the stamps, so that a start compares nothing."""
+        """Stop the service in order, and tell the other hosts.
+
+        It releases the write locks, so that backups stay incremental. It stores the stamps, so that the next start
+        compares nothing.
+        """
         async with trio.open_nursery() as nursery:
             for opened in self.node.opened.values():
                 nursery.start_soon(self.node.release, opened)
@@ -187,10 +191,10 @@ class Service:
         with trio.move_on_after(2 * STOP_S_MAX):
             await self.node.machine.blocking(partial(self.sockets.close, STOP_S_MAX))
             for store in list(self.node.stores.values()):
-                await self.node.machine.blocking(partial(store.cool, everything=True))
+                await self.node.machine.blocking(partial(store.clean_regions, everything=True))
 
 
-def _soon(token: trio.lowlevel.TrioToken, function: Callable[[], None]) -> None:
+def _call_soon(token: trio.lowlevel.TrioToken, function: Callable[[], None]) -> None:
     with suppress(trio.RunFinishedError):
         token.run_sync_soon(function)
 
@@ -206,7 +210,7 @@ def _for_channels(
 
 
 @contextmanager
-def _alone(settings: DiskServiceSettings) -> Iterator[None]:
+def _locked_folder(settings: DiskServiceSettings) -> Iterator[None]:
     folder = settings.folder / ring.FOLDER
     folder.mkdir(0o700, parents=True, exist_ok=True)
     with (folder / "lock").open("a") as lock:
@@ -232,7 +236,7 @@ async def serve(
 ) -> None:
     """Run until cancelled; started once it listens. Raises OSError and Refused if it cannot begin."""
     sys.setswitchinterval(SWITCH_S)
-    with _alone(settings):
+    with _locked_folder(settings):
         host, port = split_address(settings.listen)
         for_peers = await trio.open_tcp_listeners(port, host=host)
         for_agent = await listen_at(settings.folder / ring.FOLDER / ring.CONTROL_SOCKET)
@@ -266,7 +270,7 @@ async def _run(
 ) -> None:
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(service.keep_stops)
+            nursery.start_soon(service.keep_stopped_hosts_stored)
             nursery.start_soon(Upkeep(service.node).run)
             nursery.start_soon(trio.serve_listeners, service.answer_agent, [for_agent])
             nursery.start_soon(trio.serve_listeners, service.answer_nbd, [for_qemu])

@@ -1,9 +1,13 @@
 """A copy's table of stamps: one number for each region that was ever written, equal between copies only if the data is.
 
-Each write adds its random tag to the stamp. So equal copies stay equal, and different ones stay different.
+Problem: after an absence or a crash, a repair must find the regions in which two copies differ without reading them all.
 
-Invariant: a stamp on the disk describes the region's durable data. A region is durably marked *hot* before it changes, and a
-hot region gets a random stamp when the table is loaded. It is also *unchecked* then, since its checksums may be stale.
+Idea: each write adds its random tag to the stamp. So equal copies stay equal, and different ones stay different. As in a
+RAID's write-intent bitmap, a region is marked *dirty* before its first write, and *clean* again once it is idle and synced.
+The stamp of a dirty region is only in memory.
+
+Invariant: a stamp on the disk describes the region's durable data. A region is durably marked dirty before it changes. A
+dirty region gets a random stamp when the table is loaded. It is also *unchecked* then, since its checksums may be stale.
 """
 
 from __future__ import annotations
@@ -26,10 +30,10 @@ _SLOT_BYTES: Final = 32
 _FREE: Final = bytes(_SLOT_BYTES)
 _BLOCK_BYTES: Final = 4 << 10
 """A block of the file system. One that cannot be read can only be written whole."""
-_HEAD, _HOT, _COLD, _CHECKED = 1, 2, 3, 4
+_HEAD, _DIRTY, _CLEAN, _CHECKED = 1, 2, 3, 4
 """The first slot is the head, without which the table does not count. It has an epoch and a count of writes.
 
-A checked region is cold, and its checksums are durable too.
+A checked region is clean, and its checksums are durable too.
 """
 
 
@@ -45,7 +49,7 @@ class Stamps:
         self._files, self._random = files, random
         self.values: dict[int, int] = {}
         """By `region_key`. A region without a stamp, or with 0, has no data."""
-        self.hot: set[int] = set()
+        self.dirty: set[int] = set()
         self.unchecked: set[int] = set()
         """The regions that lack checksums, or may have stale ones."""
         self.head = (0, 0)
@@ -75,15 +79,15 @@ class Stamps:
                 self.head = key, stamp
             else:
                 self._slots[key], self.values[key] = index, stamp
-                if kind == _HOT:
-                    self.hot.add(key)
+                if kind == _DIRTY:
+                    self.dirty.add(key)
                 if kind != _CHECKED:
                     self.unchecked.add(key)
-        self.doubt()
+        self.randomize()
         return True
 
     def rebuild(self, keys: Collection[int], checked: Collection[int]) -> None:
-        """Begin a table in which these regions are unknown. They must cover all data. All but `checked` are hot."""
+        """Begin a table in which these regions are unknown. They must cover all data. All but `checked` are dirty."""
         self._files.zero(NAME, 0, _BLOCK_BYTES)
         self._files.sync(NAME)
         self._files.zero(NAME, 0, self._files.sizes()[NAME] + _BLOCK_BYTES)
@@ -91,10 +95,10 @@ class Stamps:
         self._slots = {key: index for index, key in enumerate(keys, 1)}
         self._free = []
         self.values = {}
-        self.hot = {key for key in keys if key not in checked}
+        self.dirty = {key for key in keys if key not in checked}
         self.unchecked.clear()
-        self.unchecked.update(self.hot)
-        self.doubt(keys)
+        self.unchecked.update(self.dirty)
+        self.randomize(keys)
         self._write(0, _FREE + b"".join(map(self._slot_of, keys)))
         self._files.sync(NAME)
         self.set_head(0, 0)
@@ -116,9 +120,9 @@ class Stamps:
         self._table += bytes(max(0, end - len(self._table)))
         self._table[start:end] = slots
 
-    def doubt(self, keys: Iterable[int] | None = None) -> None:
-        """Give random stamps to these regions, or to all hot ones."""
-        for key in sorted(self.hot if keys is None else keys):
+    def randomize(self, keys: Iterable[int] | None = None) -> None:
+        """Give random stamps to these regions, or to all dirty ones."""
+        for key in sorted(self.dirty if keys is None else keys):
             self.values[key] = self._random.getrandbits(64) | 1
 
     def set_head(self, epoch: int, write_count: int) -> None:
@@ -126,26 +130,26 @@ class Stamps:
         self._write(0, _slot(_HEAD, epoch, write_count))
         self.head = epoch, write_count
 
-    def heat(self, keys: Collection[int]) -> None:
+    def mark_dirty(self, keys: Collection[int]) -> None:
         """Before these regions change."""
         for key in keys:
             if key not in self._slots:
                 self._slots[key] = self._free.pop() if self._free else len(self._slots) + 1
-            self._write(self._slots[key], _slot(_HOT, key))
+            self._write(self._slots[key], _slot(_DIRTY, key))
         self._files.sync(NAME)
-        self.hot.update(keys)
+        self.dirty.update(keys)
         self.values.update({key: self.values.get(key, 0) for key in keys})
 
-    def cool(self, keys: Iterable[int]) -> None:
+    def mark_clean(self, keys: Iterable[int]) -> None:
         """Store the stamps of regions whose data and checksums are durable. If this is lost, the old slots count."""
         for key in sorted(keys):
-            self.hot.discard(key)
+            self.dirty.discard(key)
             self._write(self._slots[key], self._slot_of(key))
 
     def _slot_of(self, key: int) -> bytes:
-        if key in self.hot:
-            return _slot(_HOT, key)
-        return _slot(_COLD if key in self.unchecked else _CHECKED, key, self.values.get(key, 0))
+        if key in self.dirty:
+            return _slot(_DIRTY, key)
+        return _slot(_CLEAN if key in self.unchecked else _CHECKED, key, self.values.get(key, 0))
 
     def has_other_head(self) -> bool:
         """Tell whether the table on the disk is a valid one from another time, as after a restore."""
@@ -173,5 +177,5 @@ class Stamps:
             self._write(self._slots[key], _FREE)
             self._free.append(self._slots.pop(key))
             self.values.pop(key, None)
-            self.hot.discard(key)
+            self.dirty.discard(key)
             self.unchecked.discard(key)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
-from scheduler.libvirt.ring_disks.copy import Copy, Shelf
+from scheduler.libvirt.ring_disks.copy import Copy, StoreContext
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.record import Status
@@ -33,7 +33,7 @@ class LocalStore:
         self._folder = folder
         self._changed = changed
         self.room = Room(folder, geometry, changed)
-        self._shelf = Shelf(sr, boot, random, geometry, self.room, changed)
+        self._context = StoreContext(sr, boot, random, geometry, self.room, changed)
         self.problem = "it has not been read yet"
         self.was_checked = self._is_retired = False
         self._lock = threading.Lock()
@@ -90,7 +90,7 @@ class LocalStore:
             raise OSError(errno.ENOENT, self.problem)
         files = self._folder.open(group)
         try:
-            copy = Copy(group, files, self._shelf)
+            copy = Copy(group, files, self._context)
             if group in self._were_away:
                 copy.forget_cache()
         finally:
@@ -158,12 +158,12 @@ class LocalStore:
             self._folder.remove(seen.group)
         return True
 
-    def cool(self, *, everything: bool = False) -> None:
+    def clean_regions(self, *, everything: bool = False) -> None:
         """Store the stamps of idle regions, or of all, and sync the checksums. Raises nothing."""
         for copy in list(self._copies.values()):
-            if (copy.is_hot or everything) and not self.problem and _has_same_files(copy):
+            if (copy.is_dirty or everything) and not self.problem and _has_same_files(copy):
                 try:
-                    _cool(copy, everything=everything)
+                    _clean_regions(copy, everything=everything)
                 except OSError as error:
                     with copy.lock:
                         if not copy.is_removed:
@@ -171,17 +171,17 @@ class LocalStore:
                 _close_if_unused(copy)
 
 
-def _cool(copy: Copy, *, everything: bool) -> None:
+def _clean_regions(copy: Copy, *, everything: bool) -> None:
     with copy.lock:
-        if copy.is_removed or not copy.is_hot:
+        if copy.is_removed or not copy.is_dirty:
             return
-        idle, names = copy.begin_cooling(everything=everything)
+        idle, names = copy.begin_cleaning(everything=everything)
     for name in names:
         with suppress(FileNotFoundError):  # its layer has just been removed
-            copy.files.sync_aside(name)
+            copy.files.sync_concurrently(name)
     with copy.lock:
         if not copy.is_removed:
-            copy.cool(idle)
+            copy.finish_cleaning(idle)
 
 
 def _close_if_unused(copy: Copy) -> None:

@@ -71,12 +71,18 @@ def ignore(result: object) -> None:
 
 
 class Stream:
-    """`roused` is called for the first request after `is_idle` was set, and `timed` with the copies' times for a flush."""
+    """The reads, writes and flushes of one writer, on their way to the copies.
 
-    def __init__(self, random: Random, roused: Callable[[], None], timed: Callable[[dict[str, float]], None]) -> None:
+    `wake_writer` is called for the first request after `is_idle` was set, and when damage was met. `on_flush_timed` gets the
+    time that each current copy took for a flush.
+    """
+
+    def __init__(
+        self, random: Random, wake_writer: Callable[[], None], on_flush_timed: Callable[[dict[str, float]], None]
+    ) -> None:
         self._random = random
-        self._roused = roused
-        self._on_timed = timed
+        self._wake_writer = wake_writer
+        self._on_flush_timed = on_flush_timed
         self.changed = Signal()
         self.is_idle = False
         self.is_ended = False
@@ -148,15 +154,15 @@ class Stream:
     def write(self, file: int, offset: int, length: int, data: Buffer | None, done: Done = ignore) -> None:
         """Data of None stands for zeros."""
         if data is None:
-            self._change(ZERO, file, offset, length, b"", done)
+            self._send_change(ZERO, file, offset, length, b"", done)
         else:
-            self._change(WRITE, file, offset, length, data, done)
+            self._send_change(WRITE, file, offset, length, data, done)
 
     def lose(self, file: int, offset: int, length: int, done: Done = ignore) -> None:
         """Mark sectors as lost. The disk must have checksums."""
-        self._change(LOSE, file, offset, length, b"", done)
+        self._send_change(LOSE, file, offset, length, b"", done)
 
-    def _change(self, kind: int, file: int, offset: int, length: int, data: Buffer, done: Done) -> None:
+    def _send_change(self, kind: int, file: int, offset: int, length: int, data: Buffer, done: Done) -> None:
         if self.is_ended:
             done(False)
             return
@@ -178,13 +184,13 @@ class Stream:
         for watched, spans in self._watchers:
             if watched == file and self._targets:
                 spans.add(offset, offset + length)
-        self._count()
+        self._count_request()
 
-    def _count(self) -> None:
+    def _count_request(self) -> None:
         self.request_count += 1
         if self.is_idle:
             self.is_idle = False
-            self._roused()
+            self._wake_writer()
 
     def flush(self, done: Done = ignore) -> None:
         """Make all earlier changes durable on all current copies."""
@@ -195,10 +201,10 @@ class Stream:
         cell_count = len(self._cells)
         self._cells.clear()
         self._flushing_cells += cell_count
-        self._pending.append((position, partial(self._trim, position, cell_count, done)))
+        self._pending.append((position, partial(self._on_flushed, position, cell_count, done)))
         if self._targets:
             self._send_flush(position)
-        self._count()
+        self._count_request()
 
     def _send_flush(self, position: int) -> None:
         for link in self._current:
@@ -211,7 +217,7 @@ class Stream:
         if self._timed is None and self._flushing_cells:
             self._timed = _TimedFlush(position, self._flushing_cells, trio.current_time())
 
-    def _trim(self, position: int, cell_count: int, done: Done, is_done: bool) -> None:
+    def _on_flushed(self, position: int, cell_count: int, done: Done, is_done: bool) -> None:
         self.flushed = position
         self._flushing_cells -= cell_count
         while self._log and self._log[0][0] < position:
@@ -222,7 +228,7 @@ class Stream:
         """From the first current copy that can. `kind` may also be EXTENTS."""
         self.read_count += 1
         self._read(REQUEST.pack(kind, file, offset, length, tag), got, 0)
-        self._count()
+        self._count_request()
 
     def _read(self, head: bytes, got: Got, index: int) -> None:
         if self.is_ended:
@@ -252,7 +258,7 @@ class Stream:
         """Have a range compared and corrected soon."""
         if len(self.damaged) < _DAMAGED_MAX:
             self.damaged.append((file, offset, length))
-            self._roused()
+            self._wake_writer()
 
     def _read_in_halves(self, head: bytes, got: Got) -> None:
         """No copy can read the whole range. Each may still have the part that another lacks."""
@@ -321,9 +327,9 @@ class Stream:
                     self._send(kind, file, start, end - start, memoryview(data)[start - offset : end - offset], None)
                 covered[file].add(offset, offset + length)
             self.flush()
-        self._unpark()
+        self._retry_parked_reads()
 
-    def _unpark(self) -> None:
+    def _retry_parked_reads(self) -> None:
         parked, self._parked = self._parked, []
         for again in parked:
             again()
@@ -332,7 +338,7 @@ class Stream:
         """Send nothing more. What all current copies still answer is acknowledged."""
         self._targets = []
 
-    def heard(self, link: Link) -> None:
+    def on_replies(self, link: Link) -> None:
         """A link has got replies, or has failed."""
         if link.failure and link in self._targets:
             self._targets = [] if link in self._current else [each for each in self._targets if each is not link]
@@ -341,7 +347,7 @@ class Stream:
             if link in self._current:
                 self.note_damage(*damage)
         if self._timed is not None and link.acknowledged >= self._timed.position and link in self._current:
-            self._time(self._timed, link)
+            self._note_flush_time(self._timed, link)
         if self._pending and self._current:
             position, pending = min([each.acknowledged for each in self._current]), self._pending
             while pending and pending[0][0] <= position:
@@ -350,12 +356,12 @@ class Stream:
         self._room_until = min([self.flushed, *(each.acknowledged for each in learners)]) + LOG_BYTES_MAX
         self.changed.notify()
 
-    def _time(self, timed: _TimedFlush, link: Link) -> None:
+    def _note_flush_time(self, timed: _TimedFlush, link: Link) -> None:
         took_s = timed.took_s.setdefault(link.store, trio.current_time() - timed.sent_s)
         if len(timed.took_s) == len(self._current):
             self._timed = None
             self._window = speed.next_window(self._window, timed.cell_count, took_s)
-            self._on_timed(timed.took_s)
+            self._on_flush_timed(timed.took_s)
 
     def end(self) -> None:
         """Fail all requests, and all later ones."""
@@ -363,5 +369,5 @@ class Stream:
         while self._pending:
             self._pending.popleft()[1](False)
         self._log.clear()
-        self._unpark()
+        self._retry_parked_reads()
         self.changed.notify()

@@ -15,7 +15,7 @@ import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.ring_disks.catalog import Catalog, Group
-from scheduler.libvirt.ring_disks.node import ELECTION_S_MAX, Node, Opened
+from scheduler.libvirt.ring_disks.node import ELECTION_S_MAX, Node, OpenSet
 from scheduler.libvirt.ring_disks.quorum import may_remove
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.store import LocalStore
@@ -25,7 +25,7 @@ EVERY_S: Final = 1.0, 10.0
 LINGER_S: Final = 3.0
 """How long an unused writer stays, since calls come in series."""
 CHECK_EVERY_S: Final = 10.0
-COOL_EVERY: Final = 3
+CLEAN_EVERY: Final = 3
 """In checks. A region's stamp is stored after it has been idle for one to two such periods."""
 _AGAIN_S: Final = 5.0, 300.0
 """Between two attempts at the same set. It doubles while they don't help."""
@@ -40,8 +40,8 @@ async def maintain_store(node: Node, store: LocalStore) -> None:
     async with node.store_locks[store.sr]:  # until an earlier object for the same directory has let go
         while node.stores.get(store.sr) is store:
             await node.machine.blocking(store.check)
-            if (count := count + 1) % COOL_EVERY == 0:
-                await node.machine.blocking(store.cool)
+            if (count := count + 1) % CLEAN_EVERY == 0:
+                await node.machine.blocking(store.clean_regions)
             with trio.move_on_after(CHECK_EVERY_S):
                 await node.changed.until(lambda: node.stores.get(store.sr) is not store)
         await node.machine.blocking(store.retire)
@@ -50,10 +50,10 @@ async def maintain_store(node: Node, store: LocalStore) -> None:
 class Upkeep:
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._again: dict[str, tuple[float, float]] = {}
+        self._retries: dict[str, tuple[float, float]] = {}
         """By set: when to try again, and the wait that led there."""
         self._removing: set[tuple[str, str]] = set()
-        self._unfounded: dict[tuple[str, str], float] = {}
+        self._orphaned_since_s: dict[tuple[str, str], float] = {}
         """By store and set: since when a copy has been without a disk and without a writer."""
 
     async def run(self) -> None:
@@ -62,11 +62,11 @@ class Upkeep:
             await trio.sleep(EVERY_S[0])
             generation, catalog = node.catalog_generation, node.catalog
             for opened in list(node.opened.values()):
-                self._maintain(opened, catalog.groups.get(opened.writer.group))
+                self._maintain_writer(opened, catalog.groups.get(opened.writer.group))
             for group in catalog.groups.values():
                 if group.id not in node.opened:
-                    self._begin(group)
-            self._again = {group: again for group, again in self._again.items() if group in catalog.groups}
+                    self._open_if_needed(group)
+            self._retries = {group: again for group, again in self._retries.items() if group in catalog.groups}
             self._remove_old_copies(catalog)
             with trio.move_on_after(EVERY_S[1]):
                 await node.changed.until(partial(self._has_news, generation))
@@ -86,7 +86,7 @@ class Upkeep:
         is_wanted = node.config.checksums and group.can_get_checksums
         return is_wanted and sum(not each.user_count for each in node.opened.values()) < _CONVERTING_MAX
 
-    def _begin(self, group: Group) -> None:
+    def _open_if_needed(self, group: Group) -> None:
         """Start a writer for a set that has none and needs one."""
         if not group.has_quorum or group.writer:
             return
@@ -94,22 +94,22 @@ class Upkeep:
         is_empty = not group.record.layout.entries and not group.record.is_deleted
         has_leftovers = group.has_leftovers and node.home(group) == node.host
         if not (group.needs_election or is_empty or has_leftovers or self._may_add_checksums(group)):
-            self._again.pop(group.id, None)
+            self._retries.pop(group.id, None)
             if not self._may_scrub(group):
                 return
-        if self._keeper(group) != node.host:
+        if self._responsible_host(group) != node.host:
             return
         now_s = trio.current_time()
-        due_s, waited_s = self._again.get(group.id, (now_s, _AGAIN_S[0] / 2))
+        due_s, waited_s = self._retries.get(group.id, (now_s, _AGAIN_S[0] / 2))
         if now_s >= due_s:
             wait_s = min(2 * waited_s, _AGAIN_S[1])
-            self._again[group.id] = now_s + wait_s, wait_s
+            self._retries[group.id] = now_s + wait_s, wait_s
             opened = node.open(group.id, group.record)
             if is_empty:
-                self._start(opened, partial(opened.writer.change, _deleted_if_empty))
-            self._maintain(opened, group)
+                self._start_job(opened, partial(opened.writer.change, _deleted_if_empty))
+            self._maintain_writer(opened, group)
 
-    def _keeper(self, group: Group) -> str:
+    def _responsible_host(self, group: Group) -> str:
         node, holder = self._node, group.record.layout.holder
         if holder == node.host or (holder in node.peers and node.peers[holder].listing is not None):
             return holder
@@ -119,7 +119,7 @@ class Upkeep:
             default=node.host,
         )
 
-    def _maintain(self, opened: Opened, group: Group | None) -> None:
+    def _maintain_writer(self, opened: OpenSet, group: Group | None) -> None:
         node, writer, now_s = self._node, opened.writer, trio.current_time()
         if group is not None and any(
             group.answers.get(each, Status("", "")).writer != node.host for each in writer.current
@@ -130,27 +130,27 @@ class Upkeep:
         writer.follow_settings()
         if opened.is_busy:
             return
-        layout, has_tenure = writer.record.layout, opened.volume is not None and not opened.volume.is_over
+        layout, has_write_lock = writer.record.layout, opened.volume is not None and not opened.volume.is_over
         if opened.volume is not None:
             opened.volume.restore_lost_maps()
-        has_leftovers = bool(layout.merges() or (layout.spare and not has_tenure))
+        has_leftovers = bool(layout.merges() or (layout.spare and not has_write_lock))
         if has_leftovers and writer.is_serving and layout.holder in ("", node.host):
-            self._start(opened, partial(self._merge, opened))
+            self._start_job(opened, partial(self._merge, opened))
         elif opened.user_count or now_s < opened.used_s + LINGER_S:
             return
-        elif has_tenure:
-            self._start(opened, partial(node.release, opened))
+        elif has_write_lock:
+            self._start_job(opened, partial(node.release, opened))
         elif writer.waits_for_member or (writer.is_working and (writer.is_serving or writer.is_equalizing)):
             opened.used_s = now_s
         elif writer.is_serving or now_s > opened.used_s + ELECTION_S_MAX:
             node.close(opened)
 
-    async def _merge(self, opened: Opened) -> None:
+    async def _merge(self, opened: OpenSet) -> None:
         async with self._node.using(opened):
             await (await self._node.claim(opened)).merge(self._node.pace.turn)
         self._node.listing_changed()
 
-    def _start(self, opened: Opened, work: Callable[[], Awaitable[object]]) -> None:
+    def _start_job(self, opened: OpenSet, work: Callable[[], Awaitable[object]]) -> None:
         async def run() -> None:
             try:
                 await work()
@@ -164,16 +164,18 @@ class Upkeep:
         self._node.nursery.start_soon(run)
 
     def _remove_old_copies(self, catalog: Catalog) -> None:
-        node, now_s, before = self._node, trio.current_time(), self._unfounded
-        self._unfounded = {}
+        node, now_s, before = self._node, trio.current_time(), self._orphaned_since_s
+        self._orphaned_since_s = {}
         for copy in node.listing.copies:
             key, group = (copy.store, copy.group), catalog.groups.get(copy.group)
             if group is not None and group.is_uniform:
                 continue
-            if _is_unfounded(copy, group):
-                self._unfounded[key] = before.get(key, now_s)
+            if _is_orphan(copy, group):
+                self._orphaned_since_s[key] = before.get(key, now_s)
             is_old = group is not None and may_remove(copy, group.answers)
-            if key not in self._removing and (is_old or now_s > self._unfounded.get(key, now_s) + 2 * ELECTION_S_MAX):
+            if key not in self._removing and (
+                is_old or now_s > self._orphaned_since_s.get(key, now_s) + 2 * ELECTION_S_MAX
+            ):
                 self._removing.add(key)
                 node.nursery.start_soon(self._remove, copy)
 
@@ -194,7 +196,7 @@ def _deleted_if_empty(record: Record) -> Record:
     return record if record.layout.entries else record.deleted()
 
 
-def _is_unfounded(copy: Status, group: Group | None) -> bool:
+def _is_orphan(copy: Status, group: Group | None) -> bool:
     """Whether a creation has left it before there was a disk. It has no data, so removing it can only cost a vote."""
     has_disk = group is not None and bool(group.record.version)
     return not copy.writer and not copy.stamp_sum and not copy.problem and not has_disk

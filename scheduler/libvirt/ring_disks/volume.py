@@ -1,7 +1,7 @@
 """A disk and its snapshots in the files of a replica set: reading through layers, writing to the top, and merging.
 
-A volume exists only during its writer's tenure, so what it keeps in memory is stale only if another host has taken
-the tenure unnoticed. Changes then fail; readers call `Writer.confirm` first.
+A volume exists only while its writer has the write lock, so what it keeps in memory is stale only if another host has taken
+the lock unnoticed. Changes then fail; readers call `Writer.confirm` first.
 
 Invariants:
 - A map's bit is written only after its sector is durable on all current copies, and the write is acknowledged only after
@@ -55,10 +55,10 @@ class Volume:
         self.layout = Layout()
         self.is_released = False
         self._page_sectors = geometry.page_bytes // SECTOR_BYTES
-        self._full = (1 << self._page_sectors) - 1
+        self._all_sectors = (1 << self._page_sectors) - 1
         self._maps: dict[int, Map] = {}
         self._lock = trio.Lock()
-        self._is_held = False
+        self._is_quiesced = False
         self._allocating: list[tuple[int, int, int, Done, bool]] | None = None
         """First writes that wait for the next flush. None while no flush for earlier ones is in flight."""
         self._written: set[int] = set()
@@ -69,30 +69,30 @@ class Volume:
 
     @classmethod
     async def claim(cls, writer: Writer, geometry: Geometry, check: Callable[[Layout], object]) -> Volume:
-        """Take the tenure, unless `check` raises."""
+        """Take the set's write lock, load its maps, and return the volume. `check` gets the layout first, and may raise."""
 
         def claimed(record: Record) -> Record:
             check(record.layout)
-            if record.tenure == writer.tenure:
+            if record.write_lock == writer.write_lock:
                 return record
-            layout = record.layout if record.tenure is None else record.layout.with_written(None)
-            return replace(record, tenure=writer.tenure, layout=replace(layout, spare=0).pruned())
+            layout = record.layout if record.write_lock is None else record.layout.with_written(None)
+            return replace(record, layout=replace(layout, spare=0).pruned()).with_write_lock(writer.write_lock)
 
         volume = cls(writer, geometry)
         volume.layout = (await writer.change(claimed)).layout
         for layer in (layer for layer, parent in volume.layout.layers if parent):
-            await volume._load(layer)
+            await volume._load_map(layer)
         return volume
 
     @property
     def is_over(self) -> bool:
-        """Whether its tenure has ended."""
+        """Whether it has released the write lock, or its writer has ended."""
         return self.is_released or self.stream.is_ended
 
     @property
     def is_ready(self) -> bool:
         """Otherwise wait for the stream's `changed`, unless it `is_over`."""
-        return not self._is_held and self.stream.has_room and not self.is_over
+        return not self._is_quiesced and self.stream.has_room and not self.is_over
 
     # -------------------------------------------------------------------------------------------------------- requests
 
@@ -199,7 +199,7 @@ class Volume:
         held = self._maps[layer]
         for page, bits in added.items():
             bits |= held.get(page, 0)
-            held[page] = self._full if bits == self._full else bits
+            held[page] = self._all_sectors if bits == self._all_sectors else bits
         self._write_map(layer, added, done)
 
     def _write_map(self, layer: int, pages: Iterable[int], done: Done = ignore) -> None:
@@ -215,7 +215,7 @@ class Volume:
                 data[(page - low) * size : (page - low + 1) * size] = held[page].to_bytes(size, "little")
             self.stream.write(map_file(layer), low * size, len(data), data, done if high == spans[-1][1] else ignore)
 
-    async def _load(self, layer: int) -> None:
+    async def _load_map(self, layer: int) -> None:
         """Read a layer's map. Where that is lost, the layer holds the pages, as lost sectors."""
         held: Map = {}
         lost: list[Span] = []
@@ -229,7 +229,7 @@ class Volume:
                 lost += missing
                 for at in range(0, len(data), size):
                     if bits := int.from_bytes(data[at : at + size], "little"):
-                        held[first + at // size] = self._full if bits == self._full else bits
+                        held[first + at // size] = self._all_sectors if bits == self._all_sectors else bits
         self._maps[layer] = held
         if lost:
             await self._replace_lost_map(layer, [on_the_disk(map_file(layer), *span) for span in lost])
@@ -287,7 +287,7 @@ class Volume:
 
     async def rewrite_lost(self, disk_id: str, offset: int, length: int, data: bytes) -> None:
         """Write the sectors of a range that the disk cannot read, and no others. Raises Gone."""
-        async with self._lock, self._held():
+        async with self._lock, self._quiesced():
             chain = self.layout.chain(self.layout.get(disk_id).layer)
             size = self._geometry.page_bytes
             pieces = self._pieces(chain, offset, offset + length)
@@ -311,36 +311,39 @@ class Volume:
     # ---------------------------------------------------------------------------------------------------------- layers
 
     @asynccontextmanager
-    async def _held(self) -> AsyncIterator[None]:
+    async def _quiesced(self) -> AsyncIterator[None]:
         """Meanwhile no request is in flight, and all are flushed. The caller has the lock."""
         if self.is_over:
             raise Superseded("the disk has another writer")
-        self._is_held = True
+        self._is_quiesced = True
         try:
             await self.stream.changed.until(lambda: self._allocating is None and not self.stream.read_count)
             await self.flush()
             yield
         finally:
-            self._is_held = False
+            self._is_quiesced = False
             self.stream.changed.notify()
 
     async def change(self, change: Change, *, releases: bool = False) -> None:
-        """Change the layout; `change` may raise. The tenure ends with it if asked, or if another host becomes the holder."""
-        async with self._lock, self._held():
+        """Apply `change` to the layout, and store the result. Requests wait meanwhile, and `change` may raise.
+
+        The write lock is released with it if `releases` is set, if another host becomes the holder, or if no disk is left.
+        """
+        async with self._lock, self._quiesced():
             await self._commit(change, releases=releases)
 
     async def _commit(self, change: Change, *, releases: bool = False) -> None:
         before = self.layout
         misread = set(self.writer.scrubber.findings.misread)
         layout = change(before.with_written(sorted(self._written | misread))).pruned()
-        releases |= layout.holder not in ("", self.writer.tenure.host) or not layout.entries
+        releases |= layout.holder not in ("", self.writer.write_lock.host) or not layout.entries
 
         def changed(record: Record) -> Record:
             if not layout.entries:
                 return record.deleted()
-            if record.tenure != self.writer.tenure:
+            if record.write_lock != self.writer.write_lock:
                 raise Superseded("the disk has just been deleted")
-            return replace(record, layout=layout, tenure=None if releases else record.tenure)
+            return replace(record, layout=layout).with_write_lock(None if releases else record.write_lock)
 
         with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
             await self.writer.change(changed)
@@ -354,7 +357,7 @@ class Volume:
 
     async def merge(self, turn: Turn) -> None:
         """Do the first possible merge, unless the layers change so that it is impossible. Requests go on meanwhile."""
-        async with self._lock, self._held():
+        async with self._lock, self._quiesced():
             if not (merges := self.layout.merges()):
                 return
             upper, lower = pair = self._merging = merges[0]
@@ -367,20 +370,20 @@ class Volume:
                 await self._merge_page(upper, lower, page)
                 copied.append(page)
                 if self.stream.is_full or len(copied) >= _MERGE_PAGES_AT_ONCE:
-                    await self._free(upper, lower, copied)
+                    await self._free_merged(upper, lower, copied)
                     copied = []
         await self.flush()
-        async with self._lock, self._held():
+        async with self._lock, self._quiesced():
             if self._merging == pair:
                 if lower in self._maps:
                     self._set_bits(lower, self._maps[upper])
                     await self.flush()
                 await self._commit(lambda layout: layout.merged(upper, lower))
 
-    async def _free(self, upper: int, lower: int, pages: list[int]) -> None:
+    async def _free_merged(self, upper: int, lower: int, pages: list[int]) -> None:
         """Let reads of these pages go to the lower layer, which has their data, and free them in the upper one."""
         await self.flush()  # most of the syncing, before the guest has to wait
-        async with self._held():
+        async with self._quiesced():
             held = self._maps[upper]
             if lower in self._maps:
                 self._set_bits(lower, {page: held[page] for page in pages})
@@ -396,7 +399,7 @@ class Volume:
         spans = list(self._spans(page, self._maps[upper][page]))
         start, length = spans[0][0], spans[-1][1] - spans[0][0]
         await self.stream.changed.until(lambda: self.stream.has_room)
-        await self._vote(data_file(upper), page * self._geometry.page_bytes)
+        await self._compare_unchecked_page(data_file(upper), page * self._geometry.page_bytes)
         overwritten = self._overwritten = Spans()
         try:
             has_data = await self.stream.fetch(data_file(upper), start, length, EXTENTS, 1)
@@ -413,7 +416,7 @@ class Volume:
             for low, high, is_data in data_runs(data, *gap, self._geometry.grain_bytes) if data else [(*gap, False)]:
                 self.stream.write(data_file(lower), start + low, high - low, data[low:high] if is_data else None)
 
-    async def _vote(self, file: int, page: int) -> None:
+    async def _compare_unchecked_page(self, file: int, page: int) -> None:
         """Compare the copies of a page that may lack checksums, so that a merge spreads no damage. Raises TryAgain."""
         if self.writer.has_checksums:
             return

@@ -2,7 +2,7 @@
 
 Invariants:
 - The set of current copies never changes within an epoch.
-- A writer that has had the tenure ends for good when it finds another. So it never sends its log over another's writes.
+- A writer that has had the write lock ends for good when it finds another. So it never sends its log over another's writes.
 - The record changes only when all current copies have stored it.
 - Slowness never leaves fewer than two current copies.
 - Changes that a full ring cannot apply block nothing: the writer ends as in a crash, and its clients repeat them later.
@@ -23,15 +23,15 @@ import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.ring_disks.comparison import Purpose
-from scheduler.libvirt.ring_disks.election import Basis, Election, is_full
+from scheduler.libvirt.ring_disks.election import Election, Start, is_full
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.link import Answer, Link, LinkFailed, Signal
 from scheduler.libvirt.ring_disks.links import LAG_S_MAX, SLOW, TICK_S, Connect, Failures, Links
 from scheduler.libvirt.ring_disks.messages import FLUSH, HELLO, PING, RECORD, Hello
-from scheduler.libvirt.ring_disks.pace import Turn, at_once
+from scheduler.libvirt.ring_disks.pace import Turn, unthrottled
 from scheduler.libvirt.ring_disks.quorum import has_quorum, next_members
-from scheduler.libvirt.ring_disks.record import FULL, Record, Status, Tenure
-from scheduler.libvirt.ring_disks.repair import Outcome, Party, Repair, Unreadable, differing
+from scheduler.libvirt.ring_disks.record import FULL, Record, Status, WriteLock
+from scheduler.libvirt.ring_disks.repair import Outcome, Participants, Repair, Unreadable, differing_regions
 from scheduler.libvirt.ring_disks.scrubber import Scrubber
 from scheduler.libvirt.ring_disks.speed import SLOW_FLUSHES, SlowFlushes, straggler
 from scheduler.libvirt.ring_disks.stream import Stream, Superseded
@@ -58,7 +58,7 @@ log = structlog.get_logger("scheduler.disks")
 
 
 @dataclass(frozen=True)
-class Surroundings:
+class WriterContext:
     """What all writers of a host share."""
 
     host: str
@@ -76,16 +76,16 @@ class Surroundings:
 
 
 class Writer:
-    """`run` it once. Only a writer whose record has its `tenure` may write to the stream."""
+    """`run` it once. Only a writer whose record has its `write_lock` may write to the stream."""
 
-    def __init__(self, group: str, known: Record, around: Surroundings, *, founds: bool = False) -> None:
+    def __init__(self, group: str, known: Record, context: WriterContext, *, founds: bool = False) -> None:
         """`known` names the stores to ask first. With `founds`, they become the members unless a majority says otherwise."""
-        self.group, self.record, self._around = group, known, around
+        self.group, self.record, self._context = group, known, context
         self._founding = known if founds else None
-        self.tenure = Tenure(around.host, around.random.getrandbits(63))
+        self.write_lock = WriteLock(context.host, context.random.getrandbits(63))
         self.changed = Signal()
-        self.stream = Stream(around.random, self.changed.notify, self._timed)
-        self.scrubber = Scrubber(self, around.geometry, around.now_s)
+        self.stream = Stream(context.random, self.changed.notify, self._on_flush_timed)
+        self.scrubber = Scrubber(self, context.geometry, context.now_s)
         self.progress: dict[str, float] = {}
         """By store: how much of a running repair is done."""
         self.problem = ""
@@ -94,7 +94,7 @@ class Writer:
         """Whether an election has its promises, and is making a majority equal."""
         self._full_at = 0
         """The stream's position when a current copy last ran out of room."""
-        self._has_tenure = False
+        self._has_write_lock = False
         self._failures = Failures()
         self._epoch = 0
         self._links: Links | None = None
@@ -102,10 +102,10 @@ class Writer:
         self._is_ending = False
         """Whether the epoch is to be followed by another."""
         self._is_working = False
-        self._changing = trio.Lock()
-        self._wanted: Callable[[Record], Record] | None = None
+        self._change_lock = trio.Lock()
+        self._wanted_change: Callable[[Record], Record] | None = None
         self._proposed: Record | None = None
-        self._scrubbing: tuple[Repair, Party] | None = None
+        self._scrubbing: tuple[Repair, Participants] | None = None
         """What compares the current copies of the established epoch."""
         self._slow_flushes = SlowFlushes()
         self._replay_until = 0
@@ -168,11 +168,11 @@ class Writer:
             self._end_epoch()
 
     def _lacks_checksums(self, record: Record) -> bool:
-        return self._around.wants_checksums() and not (record.checksums or record.is_deleted)
+        return self._context.wants_checksums() and not (record.checksums or record.is_deleted)
 
     def ping(self) -> None:
         """Find out now whether all copies are still there."""
-        self._ask(self._links.alive if self._links is not None else [], PING)
+        self._ask_all(self._links.alive if self._links is not None else [], PING)
 
     async def confirm(self) -> None:
         """Return once a majority has shown that no other writer had an epoch when this was called. Raises Superseded."""
@@ -184,11 +184,11 @@ class Writer:
             if self._epoch != epoch:  # its election has shown it; a full copy fails before it answers a ping
                 return
             with suppress(LinkFailed):
-                for answer in self._ask(self._links.voting, PING):
+                for answer in self._ask_all(self._links.voting, PING):
                     await answer.get()
                 return
 
-    def _ask(self, links: list[Link], kind: int, body: bytes = b"") -> list[Answer]:
+    def _ask_all(self, links: list[Link], kind: int, body: bytes = b"") -> list[Answer]:
         """Send a request to each copy, and wake the timer that gives up on silent ones."""
         answers = [link.ask(kind, body=body) for link in links]
         self.stream.is_idle = False
@@ -200,7 +200,7 @@ class Writer:
 
         If this is cancelled, the change may still take effect, and the epoch ends.
         """
-        async with self._changing:
+        async with self._change_lock:
             self._want(change)
             try:
                 while True:
@@ -211,17 +211,17 @@ class Writer:
                         raise Superseded("the disk's writer on this host has ended")
                     if (record := change(self.record)) == self.record:
                         return record
-                    await self._store(links, replace(record, version=self.record.version + 1))
+                    await self._store_record(links, replace(record, version=self.record.version + 1))
             finally:
-                self._wanted = None
+                self._wanted_change = None
 
     def _want(self, change: Callable[[Record], Record]) -> None:
-        self._wanted, self._proposed = change, None
+        self._wanted_change, self._proposed = change, None
 
-    async def _store(self, links: Links, record: Record) -> None:
+    async def _store_record(self, links: Links, record: Record) -> None:
         assert has_quorum(self.current, record), "a change of members needs a majority of the new ones"
         self._proposed, is_stored = record, False
-        answers = self._ask(links.voting, RECORD, pack(record))
+        answers = self._ask_all(links.voting, RECORD, pack(record))
         try:
             with suppress(LinkFailed):
                 for answer in answers:
@@ -231,19 +231,19 @@ class Writer:
             if links is self._links:
                 self._is_ending |= not is_stored or set(record.stores) != set(self.record.stores)
                 if is_stored:
-                    self._adopt(record)
+                    self._adopt_record(record)
                 self.changed.notify()
 
-    def _adopt(self, record: Record) -> None:
-        self.record, self._has_tenure = record, record.tenure == self.tenure
+    def _adopt_record(self, record: Record) -> None:
+        self.record, self._has_write_lock = record, record.write_lock == self.write_lock
         if self._links is not None:
             self._links.record = record
 
-    def _show(self, problem: str, **progress: float) -> None:
+    def _publish_progress(self, problem: str, **progress: float) -> None:
         progress = {store: math.floor(done * 100) / 100 for store, done in progress.items()}
         if (problem, progress) != (self.problem, self.progress):
             self.problem, self.progress = problem, progress
-            self._around.changed()
+            self._context.changed()
 
     # --------------------------------------------------------------------------------------------------------- epochs
 
@@ -251,34 +251,34 @@ class Writer:
         """Run until it is superseded or cancelled. Raises nothing."""
         retry_s = _RETRY_S[0]
         try:
-            while (has_served := await self._attempt()) is not None:
+            while (has_served := await self._run_epoch()) is not None:
                 retry_s = _RETRY_S[0] if has_served else min(2 * retry_s, _RETRY_S[1])
                 if not has_served:
-                    await trio.sleep(retry_s * (0.5 + self._around.random.random()))
+                    await trio.sleep(retry_s * (0.5 + self._context.random.random()))
         finally:
             self._links = None
             self.stream.end()
             self.changed.notify()
 
-    async def _attempt(self) -> bool | None:
+    async def _run_epoch(self) -> bool | None:
         """One election, and its epoch. Whether there was one that had room; None if the writer is to end."""
-        around = self._around
+        context = self._context
         async with trio.open_nursery() as nursery:
             links = Links(
                 nursery,
                 self._hello,
-                around.connect,
+                context.connect,
                 self._failures,
-                self._heard,
+                self._on_replies,
             )
             try:
-                nursery.start_soon(self._keep_time, links)
+                nursery.start_soon(self._run_timer, links)
                 await self._elect(links, nursery)
                 flushed, was_full = self.stream.flushed, self.waits_for_room
                 await self._serve(links)
                 return not was_full or self.stream.flushed > flushed
             except LinkFailed as error:
-                self._show(str(error))
+                self._publish_progress(str(error))
                 return False
             except Superseded:
                 return None
@@ -288,10 +288,10 @@ class Writer:
                 nursery.cancel_scope.cancel()
 
     def _hello(self, store: str) -> Hello:
-        return Hello(store, self.group, self._around.host, knows_checksums=True)
+        return Hello(store, self.group, self._context.host, knows_checksums=True)
 
-    def _heard(self, link: Link) -> None:
-        self.stream.heard(link)
+    def _on_replies(self, link: Link) -> None:
+        self.stream.on_replies(link)
         if link.failure and self._links is not None and link in self._links.voting:
             self._is_ending = True
             if link.failure == FULL:
@@ -299,7 +299,7 @@ class Writer:
         if link.failure or self.stream.damaged:
             self.changed.notify()
 
-    def _timed(self, took_s: dict[str, float]) -> None:
+    def _on_flush_timed(self, took_s: dict[str, float]) -> None:
         """Leave out a copy that keeps the guest waiting, if the others are a majority."""
         store = self._slow_flushes.add(took_s)
         if store is None or (links := self._links) is None:
@@ -307,12 +307,12 @@ class Writer:
         others = [link.store for link in links.voting if link.store != store and not link.failure]
         if has_quorum(others, self.record):
             self._slow_flushes = SlowFlushes()
-            self._failures.pardon(others)
+            self._failures.end_backoff(others)
             self._failures.slow.add(store)
-            self._around.changed()
+            self._context.changed()
             self._end_epoch()
 
-    async def _keep_time(self, links: Links) -> None:
+    async def _run_timer(self, links: Links) -> None:
         stream, idle_ticks, count = self.stream, 0, -1
         unflushed_ticks, flushed = 0, stream.flushed
         while True:
@@ -335,15 +335,15 @@ class Writer:
         return [link for link in links.alive if link.store in self._failures.slow and link not in links.voting]
 
     async def _elect(self, links: Links, nursery: trio.Nursery) -> None:
-        around, election = self._around, Election(links, self.record, self._founding)
-        self._require_tenure(await election.gather())
+        context, election = self._context, Election(links, self.record, self._founding)
+        self._require_write_lock(await election.gather())
         nursery.start_soon(election.end_if_outdated)
-        others = (each for each in election.statuses.values() if each.writer not in ("", around.host))
+        others = (each for each in election.statuses.values() if each.writer not in ("", context.host))
         rivals = [each for each in others if 0 < self._epoch < each.promised]
-        is_repairing = not self._has_tenure and self._wanted is None
+        is_repairing = not self._has_write_lock and self._wanted_change is None
         if rivals and is_repairing:
             raise Superseded("another host looks after the copies")
-        if self._has_tenure and not all(each.is_repairing for each in rivals):
+        if self._has_write_lock and not all(each.is_repairing for each in rivals):
             self._epoch = max(each.promised for each in election.statuses.values())
             self._yield_s = min(2 * (yield_s := self._yield_s), _YIELD_S[1])
             await trio.sleep(yield_s)
@@ -352,12 +352,12 @@ class Writer:
             start = await election.promise(is_repairing=is_repairing)
         finally:
             self._epoch = election.epoch
-        self._require_tenure(start)
+        self._require_write_lock(start)
         self._note_source(election.statuses[start.store], election.epoch)
         record = self._first_record(start)
         empty = {store for store, status in election.statuses.items() if status.record is None}
         self.scrubber.findings.renewed |= empty & {each.store for each in record.bad_blocks}
-        repair = self._new_repair(record, at_once)
+        repair = self._new_repair(record, unthrottled)
         has_waited = record.checksums and trio.current_time() > self._unreadable_since_s + LOSS_PATIENCE_S
         repair.accepts_loss = start.is_forced or has_waited
         repair.has_spare = bool(links.spare)
@@ -366,7 +366,7 @@ class Writer:
             current = await election.join(start, record, repair)
         except Unreadable:
             self._unreadable_since_s = min(self._unreadable_since_s, trio.current_time())
-            self._failures.pardon(links.spare)  # a current copy that was left out may have the block
+            self._failures.end_backoff(links.spare)  # a current copy that was left out may have the block
             raise
         finally:
             self.is_equalizing = False
@@ -378,11 +378,11 @@ class Writer:
         # A former member may delete its copy only after an epoch that it has not promised.
         has_former = any(store not in record.stores for store in election.statuses)
         self._is_ending = has_former or any(link.failure for link in current)
-        self._adopt(record)
+        self._adopt_record(record)
 
     def _new_repair(self, record: Record, turn: Turn) -> Repair:
-        around = self._around
-        return Repair(self.stream, around.geometry, around.random, turn, self.scrubber.findings, record.checksums)
+        context = self._context
+        return Repair(self.stream, context.geometry, context.random, turn, self.scrubber.findings, record.checksums)
 
     def _note_source(self, source: Status, epoch: int) -> None:
         """Remember if the copies may lack acknowledged changes. Once they have joined, they no longer show that."""
@@ -403,17 +403,17 @@ class Writer:
             log.warning("the ring has no room for a disk's writes", group=self.group)
             raise Superseded("the ring is full")
 
-    def _require_tenure(self, start: Basis) -> None:
-        if self._has_tenure and start.record.tenure != self.tenure and start.record != self._proposed:
+    def _require_write_lock(self, start: Start) -> None:
+        if self._has_write_lock and start.record.write_lock != self.write_lock and start.record != self._proposed:
             log.warning("another host has taken a disk", group=self.group)
             raise Superseded("another host has taken the disk")
 
-    def _first_record(self, start: Basis) -> Record:
+    def _first_record(self, start: Start) -> Record:
         """A deletion takes effect with the election, so it does not wait for a repair that a full disk would stop."""
         with suppress(HypervisorError):
             if (
-                self._wanted is not None
-                and (record := self._wanted(start.record)).is_deleted
+                self._wanted_change is not None
+                and (record := self._wanted_change(start.record)).is_deleted
                 and record != start.record
             ):
                 self._proposed = replace(record, version=start.record.version + 1)
@@ -427,26 +427,28 @@ class Writer:
 
     async def _serve(self, links: Links) -> None:
         began_s = trio.current_time()
-        current = sorted(links.voting, key=lambda link: not self._around.is_local(link.store))
+        current = sorted(links.voting, key=lambda link: not self._context.is_local(link.store))
         learners = [link for link in links.alive if link not in current and link.store in self.record.stores]
         for link in [each for each in links.all if each not in (*current, *learners)]:
             links.drop(link)
         self._failures.slow &= {*self.record.stores} - {link.store for link in current}
         ranks = {**dict.fromkeys(current, Rank.BEST), **dict.fromkeys(learners, Rank.OLDER)}
-        repair = self._new_repair(self.record, self._around.turn)
-        party = Party(Purpose.SCRUB, ranks, self.record.members)
+        repair = self._new_repair(self.record, self._context.turn)
+        party = Participants(Purpose.SCRUB, ranks, self.record.members)
         self._scrubbing = repair, party
         if not self._is_ending:
             self.stream.resume(current, learners, self.record.layout.files)
-        self._show("", **{link.store: self.progress.get(link.store, 0.0) for link in learners})
-        self._around.changed()
+        self._publish_progress("", **{link.store: self.progress.get(link.store, 0.0) for link in learners})
+        self._context.changed()
         self.changed.notify()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._in_epoch, partial(self._maintain, links, repair, party, learners))
-                nursery.start_soon(self._in_epoch, partial(self.scrubber.run, repair, party))
-                nursery.start_soon(self._in_epoch, partial(self._await_room, links))
-                nursery.start_soon(self._probe, links)
+                nursery.start_soon(
+                    self._end_epoch_on_failure, partial(self._maintain_members, links, repair, party, learners)
+                )
+                nursery.start_soon(self._end_epoch_on_failure, partial(self.scrubber.run, repair, party))
+                nursery.start_soon(self._end_epoch_on_failure, partial(self._await_room, links))
+                nursery.start_soon(self._probe_missing_copies, links)
                 await self.changed.until(lambda: self._is_ending)
                 nursery.cancel_scope.cancel()
         finally:
@@ -480,7 +482,7 @@ class Writer:
 
     # -------------------------------------------------------------------------------------------------- within an epoch
 
-    async def _probe(self, links: Links) -> None:
+    async def _probe_missing_copies(self, links: Links) -> None:
         """Hold another election when a missing copy answers."""
 
         def missing() -> list[str]:
@@ -491,12 +493,12 @@ class Writer:
             for link in [each for each in links.all if each.failure and each not in links.voting]:
                 links.drop(link)
             await trio.sleep(PROBE_S)
-            for store in (each for each in missing() if not self._failures.rests(each)):
+            for store in (each for each in missing() if not self._failures.is_backing_off(each)):
                 if (found := await links.greet(store)) is not None:
                     found[0].fail("it has answered")
                     self._end_epoch()
 
-    async def _in_epoch(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _end_epoch_on_failure(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
         except LinkFailed:
@@ -508,12 +510,12 @@ class Writer:
             await trio.sleep(_ROOM_S)
             statuses = []
             for link in links.voting:
-                (answer,) = self._ask([link], HELLO, pack(self._hello(link.store)))
+                (answer,) = self._ask_all([link], HELLO, pack(self._hello(link.store)))
                 statuses.append(unpack(await answer.get(), Status))
             self.stream.is_full = is_full(statuses, self.record)
         self.stream.changed.notify()
 
-    async def _maintain(self, links: Links, repair: Repair, party: Party, learners: list[Link]) -> None:
+    async def _maintain_members(self, links: Links, repair: Repair, party: Participants, learners: list[Link]) -> None:
         """Change the members, and bring a learner up to date for the next election."""
         slow = self._failures.slow
         self._is_working = True
@@ -532,16 +534,16 @@ class Writer:
         for _ in range(2):
             await self.change(lambda record: next_members(record, self.current) if links is self._links else record)
 
-    async def _catch_up(self, repair: Repair, party: Party) -> bool:
+    async def _catch_up(self, repair: Repair, party: Participants) -> bool:
         """Repair the party's target. False if that has failed."""
         learner = party.target
         assert learner is not None
         problem, others = "", {store: done for store, done in self.progress.items() if store != learner.store}
         try:
-            keys = await differing(party.source, learner, self.record.layout.files)
+            keys = await differing_regions(party.source, learner, self.record.layout.files)
             for index, key in enumerate(keys):
-                self._show("", **others, **{learner.store: index / len(keys)})
-                await repair.region(party, key)
+                self._publish_progress("", **others, **{learner.store: index / len(keys)})
+                await repair.repair_region(party, key)
                 self.changed.notify()  # the scrubber reports what it has found
             while learner.store in self._failures.slow and not await self._is_fast(party, learner):  # noqa: ASYNC110
                 await trio.sleep(_TRIAL_S)
@@ -552,16 +554,16 @@ class Writer:
         except LinkFailed:
             if not learner.failure:
                 raise
-        self._show(problem, **others)
+        self._publish_progress(problem, **others)
         return False
 
-    async def _is_fast(self, party: Party, learner: Link) -> bool:
+    async def _is_fast(self, party: Participants, learner: Link) -> bool:
         """Tell whether a learner keeps up with the current copies in a few flushes."""
         links = [link for link, rank in party.ranks.items() if rank is Rank.BEST or link is learner]
         for _ in range(SLOW_FLUSHES):
             await trio.sleep(TICK_S)
             sent_s = trio.current_time()
-            answers = dict(zip(links, self._ask(links, FLUSH), strict=True))
+            answers = dict(zip(links, self._ask_all(links, FLUSH), strict=True))
             for answer in answers.values():
                 await answer.get()
             if straggler({link.store: answer.arrived_s - sent_s for link, answer in answers.items()}) == learner.store:

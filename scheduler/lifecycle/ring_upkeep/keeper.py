@@ -19,7 +19,7 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     Group,
     Stalls,
     Step,
-    after_poll,
+    absences_after_poll,
     groups_to_judge,
     is_unsettled,
     leaving_stores,
@@ -105,7 +105,7 @@ class _Keeper:
         leaving = leaving_stores(inventory, {host.id for host in hosts if host.maintenance}) - kept
         now_s, groups = trio.current_time(), groups_to_judge(inventory, self._unsettled.of(inventory.disks), leaving)
         self._stalls = stalls_after_poll(self._stalls, groups, now_s - self._polled_s)
-        self._absences, self._polled_s = after_poll(self._absences, groups, now_s - self._polled_s), now_s
+        self._absences, self._polled_s = absences_after_poll(self._absences, groups, now_s - self._polled_s), now_s
         excused = {
             (group.id, sr) for group in groups for sr in kept.intersection(c.sr for c in group.replication.copies)
         }

@@ -128,7 +128,7 @@ def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> 
     return emptied | unused
 
 
-def after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
+def absences_after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
     """How long each copy has been away, failed or slow since it was last current. One that fails again and again adds up.
 
     No time counts for a disk without a majority. So after a power cut, the last host to boot keeps its copies.
@@ -137,14 +137,14 @@ def after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> A
     for group in groups:
         for copy in filter(None, (*group.replication.copies, group.replication.incoming)):
             key = group.id, copy.sr
-            if _is_out(group, copy) and group.replication.has_majority:
+            if _is_unavailable(group, copy) and group.replication.has_majority:
                 found[key] = before[key] + min(elapsed_s, INTERVAL_S_MAX) if key in before else 0.0
             elif copy.state is not CopyState.CURRENT and key in before:
                 found[key] = before[key]
     return found
 
 
-def _is_out(group: Group, copy: CopyFacts) -> bool:
+def _is_unavailable(group: Group, copy: CopyFacts) -> bool:
     """Whether the disk has to do without this copy. An incoming one that is only slow may still be filled."""
     return copy.state in _ABSENT or (copy.is_slow and copy is not group.replication.incoming)
 
@@ -189,14 +189,14 @@ def plan_replacements(
     """By whether the outgoing copy is current."""
     wanting = []
     for group in groups:
-        old = _next_to_go(group, absences, leaving, after_s)
+        old = _copy_to_replace(group, absences, leaving, after_s)
         outgoing = next((copy for copy in group.replication.copies if copy.sr == group.replication.outgoing), None)
         if len(group.replication.current) < 2:
             if not group.replication.has_majority:
                 plan.obstacles[group.id] = "too few of its copies answer"
             elif old and (stuck := _stuck_repair(group, stalls)):
                 plan.obstacles[group.id] = stuck
-        elif outgoing is not None and _goes_on(group, outgoing, old, absences, leaving):
+        elif outgoing is not None and _may_continue(group, outgoing, old, absences, leaving):
             if stuck := _stuck_repair(group, stalls, outgoing):
                 plan.obstacles[group.id] = stuck
             else:
@@ -227,14 +227,14 @@ def plan_replacements(
             plan.steps.append(Step(group, old.sr, new))
             running[is_spare] += 1
             taken[new] += group.size_bytes
-        elif outgoing is not None and not _goes_on(group, outgoing, None, absences, leaving):
+        elif outgoing is not None and not _may_continue(group, outgoing, None, absences, leaving):
             plan.steps.append(Step(group, outgoing.sr, outgoing.sr))
     return plan
 
 
-def _next_to_go(group: Group, absences: Absences, leaving: Collection[str], after_s: float) -> CopyFacts | None:
+def _copy_to_replace(group: Group, absences: Absences, leaving: Collection[str], after_s: float) -> CopyFacts | None:
     def is_lost(copy: CopyFacts) -> bool:
-        return _is_out(group, copy) and 0 < after_s <= absences.get((group.id, copy.sr), 0.0)
+        return _is_unavailable(group, copy) and 0 < after_s <= absences.get((group.id, copy.sr), 0.0)
 
     going = (copy for copy in group.replication.copies if is_lost(copy) or copy.sr in leaving)
     return min(going, key=lambda copy: copy.state is CopyState.CURRENT, default=None)
@@ -244,7 +244,7 @@ def _has_failed(group: Group, incoming: CopyFacts, absences: Absences) -> bool:
     return absences.get((group.id, incoming.sr), 0.0) >= INCOMING_S_MAX
 
 
-def _goes_on(
+def _may_continue(
     group: Group, outgoing: CopyFacts, old: CopyFacts | None, absences: Absences, leaving: Collection[str]
 ) -> bool:
     """Whether a replacement that has begun can end, is still wanted, and is not in the way of that of `old`."""

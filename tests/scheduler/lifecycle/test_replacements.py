@@ -10,7 +10,7 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     MOVES_MAX,
     STALL_S_MAX,
     Group,
-    after_poll,
+    absences_after_poll,
     plan_replacements,
     stalls_after_poll,
 )
@@ -34,7 +34,7 @@ def plan(*groups, absent_s=600.0, leaving=(), stores=("4", "5"), after_s=600.0, 
                 return sr
         raise NoValidSr("no store", {})
 
-    absences = dict.fromkeys(after_poll({}, groups, 0.0), absent_s)
+    absences = dict.fromkeys(absences_after_poll({}, groups, 0.0), absent_s)
     stalls = dict.fromkeys(stalls_after_poll({}, groups, 0.0), (None, stalled_s))
     return plan_replacements(groups, absences, stalls, leaving, after_s, choose)
 
@@ -65,10 +65,10 @@ def test_only_time_that_was_watched_counts():
     """A pause of the controller counts little. Failures add up until the copy is current again."""
     seen = {}
     for copies, elapsed_s in (("3?", 1e9), ("3?", 1e9), ("3~", 5), ("3!", 2)):
-        seen = after_poll(seen, [group(f"1 2 {copies}")], elapsed_s)
+        seen = absences_after_poll(seen, [group(f"1 2 {copies}")], elapsed_s)
     assert seen == {("web", "3"): INTERVAL_S_MAX + 2}
-    assert after_poll(seen, [group("1 2? 3?")], 2) == seen, "not without a majority"
-    assert after_poll(seen, [group("1 2 3")], 2) == {}
+    assert absences_after_poll(seen, [group("1 2? 3?")], 2) == seen, "not without a majority"
+    assert absences_after_poll(seen, [group("1 2 3")], 2) == {}
 
 
 def test_nothing_is_replaced_without_two_current_copies():

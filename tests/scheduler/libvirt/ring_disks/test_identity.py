@@ -80,7 +80,7 @@ async def test_a_restore_in_place_is_noticed_by_the_next_check(tmp_path):
         shutil.copytree(a.directory, tmp_path / "backup")
         await write(a, 0, OTHER)
         await all_idle(hosts)
-        store_of(a).cool(everything=True)
+        store_of(a).clean_regions(everything=True)
         shutil.copytree(tmp_path / "backup", a.directory, dirs_exist_ok=True)
         store_of(a).check()
         assert not store_of(a).statuses[0].votes
@@ -94,14 +94,14 @@ async def test_a_copy_with_an_older_layer_in_place_of_its_own_loses_its_vote(tmp
         a = hosts[0]
         await a.create()
         await write(a, 0, DATA)
-        store_of(a).cool(everything=True)
+        store_of(a).clean_regions(everything=True)
         paths = [file_of(a, name) for name in ("1.data", "1.data.sums")]
         for path in paths:
             subprocess.run(["cp", "--sparse=always", path, tmp_path], check=True)
         await write(a, 0, OTHER)
         if not is_open:
             await all_idle(hosts)
-        store_of(a).cool(everything=True)
+        store_of(a).clean_regions(everything=True)
         for path in paths:
             (tmp_path / path.name).rename(path)
         store_of(a).check()

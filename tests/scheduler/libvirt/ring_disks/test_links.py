@@ -11,7 +11,7 @@ async def test_patience_doubles_for_a_slow_copy_and_starts_again_later(autojump_
     for _ in range(6):
         waited_s.append(failures.patience_s)
         await trio.sleep(waited_s[-1])
-        failures.ran_out(waited_s[-1])
+        failures.note_timeout(waited_s[-1])
     await trio.sleep(3600)
     assert [*waited_s, failures.patience_s] == [10, 20, 40, 80, 160, 160, 10]
 

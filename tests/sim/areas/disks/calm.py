@@ -53,11 +53,11 @@ class Calm:
         peers = [peer for host in self.ring.hosts.values() for peer in host.service.node.peers.values()]
         await self.wait(lambda: "a host counts as silent" * any(peer.is_silent for peer in peers))
 
-    async def cool(self, disk: Managed) -> None:
+    async def wait_until_clean(self, disk: Managed) -> None:
         """Settle, and wait until the disk's copies have stored their stamps."""
         await self.settle()
         copies = [host.service.copies[disk.group] for host in self.members(disk)]
-        await self.wait(lambda: "a region stays hot" * any(copy.is_hot for copy in copies))
+        await self.wait(lambda: "a region stays dirty" * any(copy.is_dirty for copy in copies))
 
     async def scrub(self, disk: Managed) -> None:
         """Have a disk scrubbed from its beginning to its end."""

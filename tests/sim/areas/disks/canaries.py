@@ -15,7 +15,7 @@ from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.layout import Layout
 from scheduler.libvirt.ring_disks.messages import WRITE, split_key
 from scheduler.libvirt.ring_disks.record import Status
-from scheduler.libvirt.ring_disks.repair import Outcome, Party, Repair
+from scheduler.libvirt.ring_disks.repair import Outcome, Participants, Repair
 from scheduler.libvirt.ring_disks.room import Room
 from scheduler.libvirt.ring_disks.session import Session
 from scheduler.libvirt.ring_disks.spans import Spans
@@ -122,11 +122,11 @@ def _reads_from_learners(real, stream, head, got, index):
 
 def _forgets_stamps(real, copy, *arguments):
     if copy._writer not in ("", arguments[2]):
-        copy._stamps.doubt()
+        copy._stamps.randomize()
     return real(copy, *arguments)
 
 
-def _heats_without_sync(real, stamps, keys):
+def _marks_without_sync(real, stamps, keys):
     with patch.object(stamps._files, "sync", _nothing):
         real(stamps, keys)
 
@@ -209,11 +209,11 @@ def _stays_refused(real, copy, record, *, joins):
 
 
 CANARIES = (
-    _bug("one copy's answer acknowledges a write", 5, Stream, "heard", _first_answer_counts, (CUT,), "take_over"),
+    _bug("one copy's answer acknowledges a write", 5, Stream, "on_replies", _first_answer_counts, (CUT,), "take_over"),
     _bug("a flush syncs nothing", 1, Copy, "flush", _nothing, (BLACKOUT,)),
     _bug("a promise is not stored", 1, Copy, "promise", _promise_in_memory, (KILL, POWER)),
     _bug("a copy obeys an earlier writer", 1, Session, "_apply_all", _obeys_anybody, (CUT, SLOW), "take_over"),
-    _bug("a writer goes on after a takeover", 5, writer.Writer, "_require_tenure", _nothing, (CUT,), "take_over"),
+    _bug("a writer goes on after a takeover", 5, writer.Writer, "_require_write_lock", _nothing, (CUT,), "take_over"),
     _bug(
         "a restored copy votes",
         2,
@@ -224,7 +224,7 @@ CANARIES = (
     ),
     _bug("two members change at once", 1, writer, "next_members", _swaps_at_once, (CUT,), "replace_copy"),
     _bug("the source is a copy of an earlier epoch", 1, quorum, "newest", _prefers_old_epochs, (CUT, BLACKOUT)),
-    _bug("an election makes no copies equal", 1, election, "differing", _no_difference, (KILL, POWER)),
+    _bug("an election makes no copies equal", 1, election, "differing_regions", _no_difference, (KILL, POWER)),
     _bug("a copy that is behind serves reads", 2, Stream, "_read", _reads_from_learners, (KILL, CUT)),
     _in_episode(
         "a host that missed a takeover serves reads",
@@ -239,8 +239,8 @@ CANARIES = (
         "a region changes before it is durably marked",
         1,
         Stamps,
-        "heat",
-        _heats_without_sync,
+        "mark_dirty",
+        _marks_without_sync,
         (POWER, BLACKOUT),
         request_gap_s=1.0,
         also={"fault gap": 8.0, "busy": 80.0},
@@ -258,7 +258,16 @@ CANARIES = (
         "snapshot",
         request_gap_s=0.8,
     ),
-    _bug("a new copy gets no snapshots", 1, writer, "differing", _top_layer_only, (CUT,), "snapshot", "replace_copy"),
+    _bug(
+        "a new copy gets no snapshots",
+        1,
+        writer,
+        "differing_regions",
+        _top_layer_only,
+        (CUT,),
+        "snapshot",
+        "replace_copy",
+    ),
     _bug("a copy that sees no other is deleted", 5, upkeep, "may_remove", _removes_when_alone, (CUT,)),
     _bug(
         "a map's bit does not wait for its data",
@@ -279,8 +288,8 @@ CANARIES = (
     _in_episode(
         "a repair spreads rot",
         1,
-        Party,
-        "circles",
+        Participants,
+        "tiers",
         _asks_the_source_alone,
         ROT,
         {**NO_CHECKSUMS, "after the rot": "repair", **ROTTEN},
@@ -289,7 +298,7 @@ CANARIES = (
         "a merge spreads rot",
         5,
         Volume,
-        "_vote",
+        "_compare_unchecked_page",
         _does_nothing,
         ROT,
         {**NO_CHECKSUMS, "after the rot": "merge", **ROTTEN},
@@ -363,7 +372,7 @@ CANARIES = (
     # Space
     _in_episode("guests take the reserve", 1, Copy, "_require_reserve", _nothing, FULL),
     _in_episode("a full ring serves no reads", 1, writer.Writer, "_check_room", _nothing, FULL),
-    _in_episode("a merge frees nothing before its end", 2, Volume, "_free", _does_nothing, FULL, NO_RESERVE),
+    _in_episode("a merge frees nothing before its end", 2, Volume, "_free_merged", _does_nothing, FULL, NO_RESERVE),
     _in_episode("a merge has no ballast to drop", 1, Room, "drop_ballast", _nothing, FULL, NO_RESERVE),
     _in_episode("a full ring holds writes that need no room", 1, Copy, "accept", _stays_refused, FULL),
     # Speed
@@ -371,12 +380,14 @@ CANARIES = (
         "hard disks get all writes at once",
         1,
         Stream,
-        "_change",
+        "_send_change",
         _never_flushes_by_itself,
         "hard disks",
         {"flush bytes": 32 << 20},
     ),
-    _in_episode("a slow copy stays current", 1, writer.Writer, "_timed", _nothing, SLOW_COPY, {"the writer": "stays"}),
+    _in_episode(
+        "a slow copy stays current", 1, writer.Writer, "_on_flush_timed", _nothing, SLOW_COPY, {"the writer": "stays"}
+    ),
     _in_episode(
         "a copy that is too slow to vote is not reported",
         1,

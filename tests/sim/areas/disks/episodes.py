@@ -98,7 +98,7 @@ class Episode:
             if then == "merge":
                 await disk.snapshot(is_read=False)
             await disk.guest.write(self._sectors)
-            await self._calm.cool(disk)
+            await self._calm.wait_until_clean(disk)
             away = self._random.choice([each for each in self._members if each not in (host, disk.guest.host)])
             if then == "repair":
                 away.kill()
@@ -131,7 +131,7 @@ class Episode:
         disk = self._disk
         await disk.snapshot(is_read=False)
         await disk.guest.write(self._sectors)
-        await self._calm.cool(disk)
+        await self._calm.wait_until_clean(disk)
         sector = self._random.choice(self._sectors)
         name = self._top_file()
         if self._draw("a snapshot has it", "yes", "no") == "yes":
@@ -167,7 +167,7 @@ class Episode:
         disk = self._disk
         await disk.snapshot(is_read=False)
         await disk.guest.write(self._sectors[3:12])
-        await self._calm.cool(disk)
+        await self._calm.wait_until_clean(disk)
         for host in self._members:
             self._strike(host, self._top_file().replace(".data", ".map"), 0, self._random.choice(WAYS))
         if self._draw("found by", "a scrub", "the guest") == "a scrub":
@@ -357,7 +357,7 @@ class Episode:
     async def chown(self) -> None:
         """A host's files get a new owner. That costs no comparison of data, and under a running service no vote."""
         disk = self._disk
-        await self._calm.cool(disk)
+        await self._calm.wait_until_clean(disk)
         before = self._ring.comparisons[disk.group]
         host = next(each for each in self._members if each is not disk.guest.host)
         is_running = self._draw("the service", "runs", "is stopped") == "runs" or not self._has_checksums

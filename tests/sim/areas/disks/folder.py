@@ -188,7 +188,7 @@ class SimFiles:
         file.sync()
         self._step()
 
-    def sync_aside(self, name: str) -> None:
+    def sync_concurrently(self, name: str) -> None:
         self._step()
         if (file := self._at_path().files.get(name)) is None:
             raise failure(errno.ENOENT)
