@@ -42,7 +42,10 @@ def _content(iso: bytes, record: bytes) -> bytes:
 
 
 def _child(iso: bytes, directory: bytes, name: bytes) -> bytes:
-    """Return the content of the directory's entry `name`, or nothing if there is none. Our directories fit into one block."""
+    """Return the content of the directory's entry `name`, or nothing if there is none.
+
+    Our directories fit into one block.
+    """
     rest = directory[:_BLOCK_BYTES]
     while rest and rest[0]:
         record_bytes, _, _, name_bytes = _RECORD.unpack_from(rest)

@@ -82,7 +82,10 @@ async def receive(
 
 
 class _Connections:
-    """The sockets of a download. Closing wakes its thread, which a server that sends endless headers would otherwise keep."""
+    """The sockets of a download.
+
+    Closing wakes its thread, which a server that sends endless headers would otherwise keep.
+    """
 
     def __init__(self) -> None:
         self._lock, self._is_closed = threading.Lock(), False

@@ -185,7 +185,10 @@ class Context:
         return self.sees("pool", "")
 
     def searched(self, project: str) -> str:
-        """Return the project that a request searches. If it names none, that is the caller's, or for the operator all ("")."""
+        """Return the project that a request searches.
+
+        If it names none, that is the caller's, or for the operator all ("").
+        """
         return project or ("" if self.is_operator else self.caller.project)
 
     def check_addresses(self, connection: Connection, network: str, project: str, *addresses: str) -> None:

@@ -52,7 +52,10 @@ log = structlog.get_logger("scheduler.agent")
 
 @cache
 def _start_events() -> None:
-    """Start the thread of libvirt's event loop. Call it once in a process, after its fork and before its first connection."""
+    """Start the thread of libvirt's event loop.
+
+    Call it once in a process, after its fork and before its first connection.
+    """
 
     def run() -> None:
         while True:
@@ -212,7 +215,10 @@ class Libvirt:
             return None
 
     async def pause(self, domain: Domain) -> None:
-        """Pause the domain. Raises TryAgain if the domain is stalled: libvirt keeps that reason, and such a pause is ended."""
+        """Pause the domain.
+
+        Raises TryAgain if the domain is stalled: libvirt keeps that reason, and such a pause is ended.
+        """
         async with self._pausing[domain.UUIDString()]:
             if not await self.call(is_stalled, domain):
                 await self.call(mark_stalled, domain, False)  # an agent that has died may have left the mark

@@ -28,7 +28,10 @@ CONNECTIONS_MAX: Final = 32
 
 
 class StoreRelayService:
-    """Relays one network's database guests to a proxy. It listens once the network has had a database's port on this host."""
+    """Relays one network's database guests to a proxy.
+
+    It listens once the network has had a database's port on this host.
+    """
 
     def __init__(self, place: Place) -> None:
         self._place = place

@@ -251,7 +251,10 @@ class _Export:
             )
 
     async def _incremental(self, index: int, progress: Progress) -> Written | None:
-        """Copy only the blocks of a disk that have changed since the base backup. Return None if the changes are not known."""
+        """Copy only the blocks of a disk that have changed since the base backup.
+
+        Return None if the changes are not known.
+        """
         base, disk = self._base, self._backup.disks[index]
         if (
             base is None

@@ -83,7 +83,10 @@ async def _put_nics_after_revert(job: Job, server: ServerRecord, revert: RevertD
 
 
 async def finish_failed_revert(job: Job, server: ServerRecord) -> None:
-    """Put a server's NICs right if its last revert failed, which may have left the snapshot's NICs. Call it before a start."""
+    """Put a server's NICs right if its last revert failed, which may have left the snapshot's NICs.
+
+    Call it before a start.
+    """
     earlier = await job.tools.database.transact(lambda c: store.all_of(c, TaskRecord, subject=server.id))
     reverts = [task for task in earlier if task.kind == "revert"]
     if reverts and reverts[-1].state is TaskState.FAILED:

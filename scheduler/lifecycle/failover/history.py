@@ -45,7 +45,10 @@ def failover_tasks(connection: Connection, since_s: float = 0.0, server_id: str 
 
 
 def failovers(connection: Connection, since_s: float = 0.0, server_id: str = "") -> list[Failover]:
-    """Return the failovers that `failover_tasks` finds, with the names of servers and hosts. Deleted servers are left out."""
+    """Return the failovers that `failover_tasks` finds, with the names of servers and hosts.
+
+    Deleted servers are left out.
+    """
     if not (found := failover_tasks(connection, since_s, server_id)):
         return []
     hosts = {host.id: host.name for host in store.all_of(connection, HostRecord)}

@@ -26,7 +26,10 @@ def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> 
 
 
 def wanted_obstacle(connection: Connection, wanted: NewServer) -> str:
-    """Return why XCP-ng could not run a new server. It is empty if it could, or unless the cluster has both kinds of pool."""
+    """Return why XCP-ng could not run a new server.
+
+    It is empty if it could, or unless the cluster has both kinds of pool.
+    """
     if not xcp_limits.pool_kinds(connection).is_mixed:
         return ""
     return next(filter(None, (_nic_obstacle(connection, wanted, nic) for nic in wanted.cards)), "")

@@ -196,7 +196,10 @@ def _one(connection: Connection, seen: _Seen, project: str, server_id: str) -> L
 
 
 def _with_record(known: ServerSummary, record: ServerRecord) -> ServerSummary:
-    """Copy a summary with another record. Unlike `dataclasses.replace`, it keeps `rendered` and skips the slow `__init__`."""
+    """Copy a summary with another record.
+
+    Unlike `dataclasses.replace`, it keeps `rendered` and skips the slow `__init__`.
+    """
     summary, values = object.__new__(ServerSummary), known.__dict__.copy()
     values["record"] = record
     object.__setattr__(summary, "__dict__", values)

@@ -32,7 +32,10 @@ def require_hosts(connection: Connection) -> None:
 
 
 def check_policy(connection: Connection, policy: QosPolicyRecord) -> None:
-    """Check a policy after a change. Raises InUse for a second default, or if it is not shared and another project uses it."""
+    """Check a policy after a change.
+
+    Raises InUse for a second default, or if it is not shared and another project uses it.
+    """
     defaults = store.all_of(connection, QosPolicyRecord, project=policy.project, is_default=True)
     if other := next((each for each in defaults if policy.is_default and each.id != policy.id), None):
         raise InUse(f"QoS policy {other.name or other.id} is the default of project {policy.project}; unset that first")

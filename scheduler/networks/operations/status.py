@@ -44,7 +44,10 @@ class ServerStatus:
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses at which the server is reached. The guest's word counts only for NICs without an allocated address."""
+        """The addresses at which the server is reached.
+
+        The guest's word counts only for NICs without an allocated address.
+        """
         return [each.partition("/")[0] for c in self.cards for each in (*(c.addresses or c.reported), *c.floating)]
 
 

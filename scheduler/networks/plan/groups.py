@@ -18,5 +18,8 @@ def group_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) ->
 
 
 def group_part(group_id: str, rules: Iterable[RuleRecord], refusals: Refusals) -> Group:
-    """Build a security group of the plan. It depends on nothing but its rules, so a change of rules needs no other record."""
+    """Build a security group of the plan.
+
+    It depends on nothing but its rules, so a change of rules needs no other record.
+    """
     return Group(group_id, refusals.each(group_id, "rule", sorted(rules, key=lambda rule: rule.id), plan_rule))

@@ -97,7 +97,10 @@ def _domains(connection: Any) -> tuple[set[str], set[str]]:
 
 
 async def access_of(host: Host, vms: Sequence[Vm], *, fresh: bool) -> dict[str, DiskAccess]:
-    """Return, by server id, whether each VM can use its disks on the ring. These may answer while the ring's report hangs."""
+    """Return, by server id, whether each VM can use its disks on the ring.
+
+    These may answer while the ring's report hangs.
+    """
     disks = tuple((slot.disk_id, vm.server_id) for vm in vms for slot in ring_slots(vm))
     found = dict.fromkeys(disks, DiskAccess.NO_SERVICE)
     if disks and (ring := ring_of(host)) is not None:
