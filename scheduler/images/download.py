@@ -91,14 +91,18 @@ class ListedOnly(urllib.request.AbstractHTTPHandler):
 
         def connection(host: str, **options: Any) -> http.client.HTTPConnection:
             made = kind(host, **options)
-            made._create_connection = self._connect  # type: ignore[attr-defined]  # TLS still checks the URL's name
+            made._create_connection = self.connect  # type: ignore[attr-defined]  # TLS still checks the URL's name
             return made
 
         return self.do_open(connection, request)
 
     http_request = https_request = urllib.request.AbstractHTTPHandler.do_request_
 
-    def _connect(self, place: tuple[str, int], timeout_s: float, _source: object) -> socket.socket:
+    def connect(self, place: tuple[str, int], timeout_s: float, _source: object = None) -> socket.socket:
+        """Connect to the first of the host's addresses that the allow list admits and that answers.
+
+        Raises BadImage, OSError.
+        """
         host, port = place
         failure: Exception = BadImage(f"{host} has no address that the operator's allow list admits")
         for *_, (address, *_) in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
