@@ -38,7 +38,9 @@ class RepairBudget:
         move_orders: Callable[[], MoveOrders] = MoveOrders,
         shared_us: Callable[[], int] = wall_clock_us,
     ) -> None:
-        self._peers, self._move_orders, self._shared_us = peers, move_orders, shared_us
+        self._peers = peers
+        self._move_orders = move_orders
+        self._shared_us = shared_us
         self.throttle = Throttle(_UNLIMITED, _UNLIMITED)
         self._percents: dict[int, int] = {}
         """By device of this node: the limit that it has reported last."""
@@ -69,7 +71,8 @@ class RepairBudget:
         await self.wait_turn()
 
     def _ask(self) -> None:
-        self._asked_s, local = trio.current_time(), self._peers.local
+        self._asked_s = trio.current_time()
+        local = self._peers.local
         self._percents = {peer.device.id: self._percents.get(peer.device.id, 100) for peer in local}
         for peer in local:
             peer.client.submit(LimitRepair(100), partial(self._note, peer.device.id))

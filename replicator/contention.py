@@ -61,7 +61,8 @@ class Contention:
         """Wait before the next piece of work, if the processors are busy."""
         before_s, now_s = self._last_s, trio.current_time()
         if now_s >= self._read_s + _READ_INTERVAL_S:
-            self._last_s, self._read_s = self._waited_s(), now_s
+            self._last_s = self._waited_s()
+            self._read_s = now_s
         if wait_s := self._bucket.take(min(self._last_s - before_s, _COUNTED_S_MAX), now_s):
             await self._pause(now_s + wait_s, self._bucket)
 

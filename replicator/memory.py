@@ -57,7 +57,7 @@ class Memory:
         return self._devices.setdefault(device, Remembered())
 
     def note_settled(self, epochs: tuple[int, ...], alike: Mapping[int, NDArray[np.bool_]], now_us: int) -> None:
-        """At that moment these cells of each space were alike on all their primaries, under the rings with these epochs."""
+        """Record that these cells of each space were alike on all their primaries, under the rings with these epochs."""
         if epochs != self._epochs or any(
             len(self._settled.get(space, ())) != len(cells) for space, cells in alike.items()
         ):
@@ -67,7 +67,7 @@ class Memory:
             self._settled[space][cells] = now_us
 
     def settled_us(self, epochs: tuple[int, ...], space: int, hash_: bytes) -> int:
-        """When the cell of a hash was last in order; 0 if that is not known for these rings."""
+        """Return when the cell of a hash was last in order; 0 if that is not known for these rings."""
         times = self._settled.get(space)
         if times is None or epochs != self._epochs:
             return 0
@@ -109,7 +109,8 @@ class Memory:
         except (OSError, DeviceDamaged, KeyError, ValueError, TypeError, AttributeError, zlib.error) as error:
             log.error("what was known of the devices can't be read", reason=str(error))
             return
-        self._devices, self._settled = devices, settled
+        self._devices = devices
+        self._settled = settled
 
 
 def _packed(times: Times) -> str:

@@ -66,7 +66,7 @@ class Peer:
     def submit(
         self, operation: Question, on_answer: Callable[[Answer], None], timeout_s: float = CALL_TIMEOUT_S
     ) -> None:
-        """Like `call`, with a callback, which is called once, perhaps before this returns."""
+        """Ask like `call`, but answer through a callback. It is called once, perhaps before this returns."""
         answer = self._read(operation)
         if answer is not None:
             on_answer(answer)
@@ -132,7 +132,7 @@ class Peers:
 
     @property
     def current(self) -> tuple[Peer, ...]:
-        """Those of them that say nothing of the past: their directories were not put back to an older state."""
+        """The local devices whose directories were not put back to an older state."""
         return tuple(peer for peer in self.local if not peer.client.old_copy)
 
     async def remember(self) -> None:
@@ -149,7 +149,7 @@ class Peers:
         return name_hash, tuple(self.by_id[number] for number in self.members(name_hash))
 
     def may_lag(self, hash_: bytes, full: frozenset[int]) -> frozenset[int]:
-        """Those of the full devices that need not have a name before its move ends.
+        """Return those of the full devices that need not have a name before its move ends.
 
         These are the ones that it leaves, and the ones that it stays on unless the replicas become fewer. Each new primary
         must have it, so what a majority of the oldest ring had is then on a majority of the newest.

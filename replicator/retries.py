@@ -62,7 +62,7 @@ class Retries(Generic[K]):
         return failed is None or failed.again_s <= trio.current_time()
 
     def note(self, name: K) -> int:
-        """It has failed; -> how often in a row, as far as is known."""
+        """Record a failure. Returns the number of failures in a row, as far as it is known."""
         now_s = trio.current_time()
         failed = self._failed.get(name)
         if failed is None:
@@ -74,5 +74,5 @@ class Retries(Generic[K]):
         return failed.attempts
 
     def forget(self, name: K) -> None:
-        """It is done, here or elsewhere. Idempotent."""
+        """Forget the failures of work that is done, here or elsewhere. Idempotent."""
         self._failed.pop(name, None)

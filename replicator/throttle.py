@@ -59,7 +59,7 @@ class Throttle(Pausable):
         self._measure_anew()
 
     def _measure_anew(self) -> None:
-        """At the rates of now; who waits has waited enough."""
+        """Start again at the present rates, and wake those who wait."""
         self._whole = None
         self._devices = {}
         self._changed.set()

@@ -36,14 +36,17 @@ def class_text(device: Device) -> str:
 
 
 def with_weight(device: Device, weight: float) -> Device:
-    """With another weight for what it holds. 0 drains it of records and bodies. Raises TopologyError."""
+    """Return the device with another weight for what it holds. 0 drains it of records and bodies. Raises TopologyError."""
     if is_bodies_only(device):
         return _with_item(device, BODY_WEIGHT_KEY, repr(float(check_weight(weight))))
     return replace(device if weight else _with_item(device, BODY_WEIGHT_KEY, ""), weight=weight)
 
 
 def with_class(device: Device, name: str | None = None, *, bodies_only: bool | None = None) -> Device:
-    """With another class (empty for none) or role, and the same weight. None changes nothing. Raises TopologyError."""
+    """Return the device with another class (empty for none) or role, and the same weight.
+
+    None changes nothing. Raises TopologyError.
+    """
     if device.kind != "disk" and (name or bodies_only):
         raise TopologyError(f"{device} is not a disk, and only disks have a class")
     if name is not None and name not in DEVICE_CLASSES:

@@ -113,7 +113,8 @@ def replace_file(path: Path, data: bytes) -> None:
     except BaseException as error:
         if isinstance(error, OSError):
             # The name that was meant, not that of the draft.
-            error.filename, error.filename2 = str(path), None
+            error.filename = str(path)
+            error.filename2 = None
         if path.parent.is_dir():
             temporary.unlink(missing_ok=True)
         raise

@@ -45,7 +45,7 @@ _SHARE_DECIMALS: Final = 3
 def group_table(
     devices: tuple[Device, ...], weights: tuple[float, ...], groups: range, width: int, seed: int, *, balanced: bool
 ) -> Numbers:
-    """For each group the positions of its devices in `devices`, of which there must be enough. Read-only."""
+    """Return a read-only table with the positions in `devices` of each group's devices. There must be enough."""
     arrivals = _arrivals(devices, weights, groups, seed)
     table = _hashed(devices, arrivals, width)
     if balanced and len(devices) > width:
@@ -95,7 +95,7 @@ def machines_of(devices: Sequence[Device]) -> Numbers:
 
 
 def _arrivals(devices: Sequence[Device], weights: Sequence[float], groups: range, seed: int) -> NDArray[np.float64]:
-    """By group and device, what `Groups.extend` sorts its candidates by."""
+    """Return, by group and device, the key by which `Groups.extend` sorts its candidates."""
     ids = np.array([device.id for device in devices], dtype=np.uint64)
     keys = np.array(groups, dtype=np.uint64)[:, None] << np.uint64(32) | ids
     texts = itertools.chain.from_iterable(row.tolist() for row in keys.astype(">u8").view("V8"))

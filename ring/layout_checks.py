@@ -9,7 +9,10 @@ from ring.ring import Ring
 
 
 def check_layout(ring: Ring, layout: Layout, *, zone_safe: bool) -> None:
-    """Raises LayoutError unless the ring can place the layout, and with `zone_safe`, so that any one zone may be lost."""
+    """Check that the ring can place the layout, and with `zone_safe`, so that any one zone may be lost.
+
+    Raises LayoutError.
+    """
     records = math.floor(ring.replica_count)
     parity_max = records - 1
     if layout.parity_count > parity_max:

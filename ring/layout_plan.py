@@ -111,7 +111,7 @@ def estimated_sizes(ring: Ring, known: Mapping[int, float]) -> dict[int, float]:
 
 
 def home_ids(ring: Ring, layout: Layout) -> NDArray[np.intp]:
-    """For each group of the layout the ids of its devices: all of the class, if it has too few."""
+    """Return the ids of the devices of each group of the layout: all of the class, if it has too few."""
     devices = holders(ring, layout.device_class)
     ids = np.array([device.id for device in devices], dtype=np.intp)
     if len(ids) <= layout.width:
@@ -143,7 +143,10 @@ def _assess(ring: Ring, layout: Layout, sizes: Mapping[int, float], records: Ass
 
 
 def _assess_ring(ring: Ring, sizes: Mapping[int, float]) -> Assessment:
-    """Of a fractional replica count only the whole replicas protect, and all take room."""
+    """Work out the usable room of plain replication, and the losses that it survives.
+
+    Of a fractional replica count only the whole replicas protect, and all take room.
+    """
     devices = list(ring.disks)
     position = np.zeros(len(ring.devices), dtype=np.intp)
     position[[device.id for device in devices]] = np.arange(len(devices))

@@ -103,7 +103,7 @@ def left_without_a_zone(devices: Collection[Device]) -> int:
 
 
 def homes(devices: Sequence[Device], layout: Layout, seed: int, *, balanced: bool = False) -> Numbers:
-    """For each group of the layout, the positions in `devices` that `Groups.home` chooses. There must be enough."""
+    """Return, for each group of the layout, the positions in `devices` that `Groups.home` chooses. There must be enough."""
     weights = tuple(map(body_weight, devices))
     return group_table(tuple(devices), weights, layout.groups, layout.width, seed, balanced=balanced)
 
@@ -113,7 +113,8 @@ class Groups:
 
     def __init__(self, devices: Iterable[Device], seed: int, *, balanced: bool = False) -> None:
         self._devices = [device for device in devices if device.kind == "disk" and body_weight(device) > 0]
-        self._seed, self._balanced = seed, balanced
+        self._seed = seed
+        self._balanced = balanced
         self._homes: dict[int, tuple[Device, ...]] = {}
 
     @classmethod
@@ -122,7 +123,10 @@ class Groups:
         return cls(ring.disks, ring.seed, balanced=ring.balanced_groups)
 
     def home(self, group: int) -> tuple[Device, ...]:
-        """Where a group's fragments belong. Fewer than its width if the class lacks devices."""
+        """Return the devices on which a group's fragments belong.
+
+        They are fewer than its width if the class lacks devices.
+        """
         if group not in self._homes:
             self._place(group)
         return self._homes[group]

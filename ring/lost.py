@@ -17,7 +17,10 @@ from ring.ring import NO_DEVICE, Ring
 
 
 def lost_partitions(rings: Sequence[Ring], replacements: Collection[int]) -> NDArray[np.bool_]:
-    """For each partition of the oldest ring, whether it is lost. `rings` are newest first; `replacements` are device ids."""
+    """Return, for each partition of the oldest ring, whether it is lost.
+
+    `rings` are newest first; `replacements` are device ids.
+    """
     table = rings[-1].table
     if not replacements:
         return np.zeros(table.shape[1], dtype=np.bool_)

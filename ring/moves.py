@@ -86,7 +86,7 @@ def merge(one: MoveState, other: MoveState) -> MoveState:
 
 
 def dumps(state: MoveState) -> bytes:
-    """As the content of a file; the same state gives the same bytes."""
+    """Encode the state as the content of a file. The same state gives the same bytes."""
     return seal(MAGIC, VERSION, state.settled_epoch, {"orders": orjson.dumps(asdict(state.orders))})
 
 
@@ -114,12 +114,12 @@ def loads(data: bytes) -> MoveState:
 
 
 def moving_dir(path: Path) -> Path:
-    """Where the rings are kept that the one at `path` replaced and whose data is still moving."""
+    """Return the folder of the rings that the one at `path` replaced, and whose data is still moving."""
     return path.with_name(path.name + ".moving")
 
 
 def state_file(path: Path) -> Path:
-    """Where the state is kept that belongs to the ring at `path`."""
+    """Return the file with the state of the move to the ring at `path`."""
     return moving_dir(path) / "state"
 
 

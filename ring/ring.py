@@ -140,7 +140,7 @@ class Ring:
         return loads(data)
 
     def dumps(self) -> bytes:
-        """This ring as the content of a ring file."""
+        """Encode this ring as the content of a ring file."""
         return dumps(self)
 
     def changed(self, **changes: Any) -> Ring:

@@ -89,7 +89,7 @@ class WalkOrder:
     def _ordered(
         self, chosen: NDArray[np.intp], draws: tuple[NDArray[np.float64], NDArray[np.float64]], used: Sequence[int]
     ) -> NDArray[np.intp]:
-        """These devices, with the draws of each, in the order of their turns; `used` ones count in their domains."""
+        """Sort these devices by their turns, given the draws of each. The `used` ones count in their domains."""
         rank = np.empty(len(chosen), dtype=np.int64)
         rank[np.lexsort(draws)] = np.arange(len(chosen))
         keys: tuple[NDArray[np.int64], ...] = (rank,)
@@ -114,7 +114,7 @@ class WalkOrder:
 
 
 def _turn(domain: NDArray[np.int64], keys: tuple[NDArray[np.int64], ...]) -> NDArray[np.int64]:
-    """For each device its turn within its domain, when the domain's devices are ordered by `keys` (last is first)."""
+    """Return each device's turn within its domain, when the domain's devices are ordered by `keys` (last is first)."""
     count = len(domain)
     order = np.lexsort((*keys, domain))
     ordered = domain[order]

@@ -49,7 +49,7 @@ def is_fragment(key: bytes) -> bool:
 
 
 def entry_index_key(hash_: bytes, key: bytes) -> bytes:
-    """Where the index keeps an object or a fragment: its space, then its hash."""
+    """Return the index key of an object or a fragment: its space, then its hash."""
     return (b"\x03" if key.startswith(FRAGMENT_MARK) else b"\x00") + hash_
 
 

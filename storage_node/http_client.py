@@ -97,7 +97,8 @@ class Exchange:
         elif self.headers.keys() & {b"content-length", b"transfer-encoding"}:
             raise http.client.IncompleteRead(b"")
         else:
-            self._is_complete, self.keeps_connection = True, False
+            self._is_complete = True
+            self.keeps_connection = False
 
     def on_status(self, reason: bytes) -> None:
         self.reason += reason

@@ -89,7 +89,7 @@ async def list_rows(
 
 
 def next_hash(bound: bytes | None, end: bytes | None) -> bytes | None:
-    """Where to go on behind the last hash that all have answered; None at the range's end."""
+    """Return the hash after the last one that all have answered; None at the range's end."""
     if bound is None:
         return None
     number = int.from_bytes(bound, "big")

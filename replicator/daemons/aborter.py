@@ -118,7 +118,7 @@ class Aborter:
         self._polls = self._aborted = self._failed = 0
 
     def statistics(self) -> AborterStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         return AborterStatistics(
             backlog=len(self._retries),
             oldest_s=self._retries.oldest_s,

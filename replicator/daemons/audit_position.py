@@ -22,7 +22,7 @@ VERSION: Final = 1
 
 
 class AuditPosition(NamedTuple):
-    """Where a scrub goes on, and when its pass began."""
+    """The place at which a scrub goes on, and the time when its pass began."""
 
     space: int = Space.OBJECT
     start: bytes = bytes(HASH_BYTES)

@@ -169,7 +169,7 @@ class Auditor:
         self._entries = self._bytes = self._suspects = self._rotten = self._mended = self._relisted = 0
 
     def statistics(self) -> AuditorStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         now_s = trio.current_time()
         since_s = [*(one.since_s for one in self._unmended.values()), *self._unread.values()]
         return AuditorStatistics(

@@ -93,7 +93,9 @@ class BodyAudit:
             if peer.client.connected and peer.client.agreed is not None
         }
         if self._is_due(seen):
-            self._began_s, self._seen, self._complete = trio.current_time(), seen, True
+            self._began_s = trio.current_time()
+            self._seen = seen
+            self._complete = True
             self._epoch = self._peers.rings[-1].epoch
             self._uuids |= {number: one.uuid for number, one in seen.items()}
             for peer in self._peers.local:

@@ -98,7 +98,8 @@ class _Pending:
 
 class Collector:
     def __init__(self, peers: Peers, bodies: Bodies, settings: CollectorSettings = CollectorSettings()) -> None:
-        self._peers, self._bodies = peers, bodies
+        self._peers = peers
+        self._bodies = bodies
         self.settings = settings
         self._pace, self._sweep_pace = Pace(settings.bodies_per_s), Pace(settings.sweep_bodies_per_s)
         self._pending: dict[bytes, _Pending] = {}
@@ -110,7 +111,7 @@ class Collector:
         self._freed = self._swept = self._passes = 0
 
     def statistics(self) -> CollectorStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         oldest = next(iter(self._pending.values()), None)
         return CollectorStatistics(
             backlog=len(self._pending),

@@ -99,6 +99,6 @@ class Daemon:
 
     @staticmethod
     def check_rate(value: float) -> None:
-        """Raises ValueError for a value that no rate can have."""
+        """Refuse a value that no rate can have. Raises ValueError."""
         if not (isinstance(value, (int, float)) and isfinite(value) and value > 0):
             raise ValueError(f"a rate must be above 0, not {value!r}; to stop a daemon, pause it")

@@ -51,7 +51,7 @@ class DueRow(Protocol):
 
     @property
     def due_s(self) -> int:
-        """When its object ends. Seconds since 1970."""
+        """The time when its object ends, in seconds since 1970."""
 
     @property
     def name(self) -> bytes:
@@ -116,7 +116,7 @@ class ExpirerStatistics(NamedTuple):
 
 
 class _Place(NamedTuple):
-    """Where a row is in the queue."""
+    """A row's position in the queue."""
 
     shard: int
     due_s: int

@@ -96,7 +96,7 @@ class Filling:
         }
 
     async def poll(self) -> None:
-        """Before a round compares anything: which of this machine's devices are being filled."""
+        """Find out which of this machine's devices are being filled. Call it before a round compares anything."""
         before, self._devices = self._devices, {}
         for peer in self._peers.local:
             answer = await peer.client.call(GetStatistics(), timeout_s=MARK_TIMEOUT_S)

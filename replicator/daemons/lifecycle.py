@@ -77,7 +77,7 @@ class Page(Protocol):
 
     @property
     def marker(self) -> bytes | None:
-        """Where the next one begins; None: this was the last."""
+        """The marker at which the next page begins; None if this was the last."""
 
     @property
     def row_count(self) -> int:
@@ -106,7 +106,10 @@ class Buckets(Protocol):
         """How many of the bucket's devices come before this machine's, none of them reachable; None: one is."""
 
     async def rules_version(self, bucket: Bucket) -> int | None:
-        """As `state_of`, but the same on all nodes and after a restart; None: not to be had now."""
+        """Return the version of the bucket's rules, or None if it is not to be had now.
+
+        Unlike `state_of`, it is the same on all nodes and after a restart.
+        """
 
     async def expire_page(self, bucket: Bucket, marker: bytes, until_us: int, take: Take) -> Page | None:
         """Delete what was due by `until_us` in the page behind `marker` (b"": the first); None: not to be done now."""
@@ -136,12 +139,15 @@ class Transitions(Protocol):
     """The transitions among the buckets' rules."""
 
     async def transitions_version(self, bucket: Bucket) -> int | None:
-        """As `Buckets.rules_version`, but 0 for rules without transitions."""
+        """Return what `Buckets.rules_version` does, but 0 for rules without transitions."""
 
     async def transition_page(
         self, bucket: Bucket, marker: bytes, until_us: int, take: Callable[[float], Awaitable[None]]
     ) -> TransitionPage | None:
-        """As `Buckets.expire_page`. `take` is waited for before so many bytes are copied."""
+        """Apply the transitions to one page, like `Buckets.expire_page`.
+
+        `take` is waited for before so many bytes are copied.
+        """
 
 
 @dataclass(frozen=True)
@@ -233,7 +239,8 @@ class _Walks:
         """Write down how far all walks are, if that was long enough ago."""
         if self._path is None or not self.changed or trio.current_time() < self._saved_s + SAVE_S:
             return
-        self._saved_s, self.changed = trio.current_time(), False
+        self._saved_s = trio.current_time()
+        self.changed = False
         try:
             await trio.to_thread.run_sync(replace_file, self._path, packed_walks(self.by_bucket))
         except OSError as error:
@@ -279,7 +286,7 @@ class Lifecycle:
         self._rows = self._failed = self._transitioned_bytes = 0
 
     def statistics(self) -> LifecycleStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         now_us, now_s, today = self._now_us(), trio.current_time(), self._today()
         due_us = max(0, today * self._day_us + self._error_us)
         waits_s = {
@@ -429,7 +436,8 @@ class Lifecycle:
         """One page of a bucket."""
         walks.changed = True
         if not walk.marker:
-            walk.day, walk.failed = self._today(), 0
+            walk.day = self._today()
+            walk.failed = 0
         await self.row_pace.take(0)
         page = await walks.step(bucket, walk.marker, self._now_us() - self._error_us)
         if page is None:

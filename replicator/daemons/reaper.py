@@ -44,7 +44,7 @@ class DeletedAccount(Protocol):
 
     @property
     def deleted_us(self) -> int:
-        """When it was deleted. Microseconds since 1970."""
+        """The time of its deletion, in microseconds since 1970."""
 
 
 class DeletedAccounts(Protocol):

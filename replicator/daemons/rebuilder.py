@@ -206,7 +206,7 @@ class RebuildMeter:
         self.written_bytes += size_bytes
 
     def note_repair(self, group: int, rebuilt_count: int, moved_count: int, fragment_bytes: int) -> None:
-        """So many fragments of a body were written."""
+        """Count the fragments of a body that were rebuilt or moved."""
         self.rebuilt += rebuilt_count
         self.moved += moved_count
         self.unreported_bytes[group] += (rebuilt_count + moved_count) * fragment_bytes
@@ -243,7 +243,8 @@ class Rebuilder:
         shuffle: Callable[[list[Any]], None] = random.shuffle,
         budget: RepairBudget | None = None,
     ) -> None:
-        self._peers, self._groups = peers, groups
+        self._peers = peers
+        self._groups = groups
         self.settings = settings
         self._shuffle, self._budget = shuffle, budget or RepairBudget(peers, move_orders)
         self._work = RebuildMeter(settings, self._budget)
@@ -255,7 +256,7 @@ class Rebuilder:
         """When the last round under these rings began in which every device answered."""
 
     def statistics(self) -> RebuilderStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         now_s, work = trio.current_time(), self._work
         led = [group for group in self._open.values() if not group.rank]
         reports = [group.report for group in led if group.report is not None]
@@ -290,7 +291,10 @@ class Rebuilder:
         )
 
     def daemon(self) -> Daemon:
-        """As a service runs it. While it is paused it repairs nothing, but goes on counting."""
+        """Describe the rebuilder for the service that runs it.
+
+        While it is paused it repairs nothing, but goes on counting.
+        """
         throttle = self._work.throttle
         return Daemon(
             name="rebuilder",
@@ -371,15 +375,19 @@ class Rebuilder:
     def _take_note(self, comparison: Comparison, epochs: tuple[int, ...]) -> None:
         now_s, before = trio.current_time(), self._open
         if epochs != self._epochs:
-            self._epochs, self._complete_s, self._open_max = epochs, -math.inf, 0
+            self._epochs = epochs
+            self._complete_s = -math.inf
+            self._open_max = 0
             for group in before.values():
                 group.in_place_s = -math.inf
-        self._open, self._view = {}, comparison.view
+        self._open = {}
+        self._view = comparison.view
         self._open_max = max(self._open_max, len(comparison.groups))
         for number, (rank, syndrome) in comparison.groups.items():
             group = self._open[number] = before.get(number) or _Group(rank, syndrome, now_s, self._complete_s)
             if group.syndrome != syndrome:
-                group.syndrome, group.unchanged_since_s = syndrome, now_s
+                group.syndrome = syndrome
+                group.unchanged_since_s = now_s
             group.rank = rank
 
     def _is_ours(self, group: _Group) -> bool:
@@ -439,7 +447,8 @@ class Rebuilder:
         if report is None:
             return False
         now_s = trio.current_time()
-        group.report, group.reported = report, (self._view, group.syndrome)
+        group.report = report
+        group.reported = (self._view, group.syndrome)
         group.backlog_since_s = min(group.backlog_since_s, now_s) if report.bodies else math.inf
         if redundancy_max is None:
             group.relist_s = now_s + min((now_s - began_s) * len(self._open) / RELIST_SHARE, RETRY_MAX_S)

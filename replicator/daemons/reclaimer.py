@@ -185,7 +185,8 @@ class Reclaimer:
                     await self._reclaim_objects(ours, before)
                 else:
                     await self._reclaim_catalogs(space, ours, before)
-        self._waiting, self._oldest = self._waiting_now, self._oldest_now
+        self._waiting = self._waiting_now
+        self._oldest = self._oldest_now
         log.info("pass", **self.statistics()._asdict())
 
     async def _our_cells(self, space: int, membership: Membership) -> list[_Cell]:

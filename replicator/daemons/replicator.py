@@ -177,7 +177,8 @@ class Replicator:
         self.settings = settings
         self.budget = budget or RepairBudget(peers, move_orders, now_us)
         self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s, shared=self._before_copy)
-        self._speed, self._began_bytes = Speedometer(), 0
+        self._speed = Speedometer()
+        self._began_bytes = 0
         self.moved = Moved()
         self.transfer = Transfer(peers, self.throttle, self.moved)
         old_copies = OldCopies(peers, peers.memory, settings.reclaim_age_s)
@@ -205,7 +206,7 @@ class Replicator:
         self._move_done = False
 
     def statistics(self) -> ReplicatorStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         now_s = trio.current_time()
         last = self._last
         since_s = [open_.since_s for open_ in self._open.values() if open_.since_s < math.inf]
@@ -286,7 +287,8 @@ class Replicator:
     async def run_round(self) -> Round:
         """Compare everything once and settle what can be settled."""
         self._began_s, began_us = trio.current_time(), self._reached_us()
-        self._speed, self._began_bytes = Speedometer(), self.moved.bytes
+        self._speed = Speedometer()
+        self._began_bytes = self.moved.bytes
         self._note_rings()
         await self._see_who_follows()
         await self._see_who_is_full()
@@ -432,7 +434,8 @@ class Replicator:
         )
 
     def _followed_by_all_s(self) -> float:
-        """From when no request goes by the old rings alone, and the last writes that did can be compared.
+        """Return the time from which no request goes by the old rings alone, and the last writes that did can be
+        compared.
 
         Rounds skip writes younger than settle_s. So this waits once for processes to load the new ring, and once more.
         """

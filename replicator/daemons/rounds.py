@@ -145,7 +145,8 @@ class Rounds:
         """The membership of the rings in force."""
         epochs = [ring.epoch for ring in self._peers.rings]
         if self._membership is None or epochs != self._epochs:
-            self._membership, self._epochs = Membership(self._peers.rings), epochs
+            self._membership = Membership(self._peers.rings)
+            self._epochs = epochs
         return self._membership
 
     async def run(
@@ -217,7 +218,10 @@ class Rounds:
         return Round(len(SPACES) << membership.bits, len(work), len(answering), silent, tuple(results), elsewhere, lost)
 
     def _lost_cells(self, bits: int, answering: Collection[int]) -> frozenset[int]:
-        """To be asked right after the digests. A device that has gone since it gave them may have been a replacement."""
+        """Return the cells of lost partitions. Call it right after the digests.
+
+        A device that has gone since it gave them may have been a replacement.
+        """
         replacements = [
             number
             for number, peer in self._peers.by_id.items()
@@ -281,7 +285,7 @@ class Rounds:
         return outcome
 
     def _without_given_up(self, concerned: Concerned) -> Concerned:
-        """Without primaries that are silent and no longer in the newest ring.
+        """Leave out the primaries that are silent and no longer in the newest ring.
 
         Such a device will never confirm anything. Waiting for it would keep the copies on its handoffs, and these would keep
         the old ring in force for ever.
@@ -395,7 +399,7 @@ def leaf_bits(statistics: Sequence[Statistics], cell_bits: int) -> dict[int, int
 
 
 def fan_out(bits: int, leaf_bits: int, part_bits: int) -> int:
-    """Into how many parts (as a power of two) to divide a range.
+    """Return the number of parts, as a power of two, into which to divide a range.
 
     As far as devices keep digests at once, since those cost them nothing; beyond that a few bits at a time. Partitions are a
     stop on the way.

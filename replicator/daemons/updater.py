@@ -134,7 +134,7 @@ class Updater:
         self._poll_s = 0.0
 
     def statistics(self) -> UpdaterStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         now_s = trio.current_time()
         oldest_s = max((now_s - pending.since_s for pending in self._pending.values()), default=0.0)
         return UpdaterStatistics(

@@ -122,7 +122,7 @@ def _may_change(
     low: NDArray[np.int64],
     high: NDArray[np.int64],
 ) -> NDArray[np.bool_]:
-    """For each column: may one replica go from a child to another?"""
+    """Return, for each column, whether one replica may go from the child `giver` to the child `taker`."""
     given = np.count_nonzero(block == giver, axis=0)
     taken = np.count_nonzero(block == taker, axis=0)
     may: NDArray[np.bool_] = (given > low[giver]) & (taken < high[taker])

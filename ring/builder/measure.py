@@ -53,7 +53,7 @@ def device_counts(table: Table, id_count: int) -> NDArray[np.int64]:
 
 
 def balances(devices: Sequence[Device], counts: NDArray[np.int64], replica_total: int) -> dict[int, float]:
-    """By device id: percent above (or below) what its weight asks for."""
+    """Return, by device id, the percent that it holds above (or below) what its weight asks for."""
     weight_total = sum(device.weight for device in devices)
     result: dict[int, float] = {}
     for device in devices:
@@ -153,7 +153,7 @@ def domains(tree: Tree, level: int, numbers: NDArray[np.int32]) -> NDArray[np.in
 
 
 def alike(domain: NDArray[np.int32]) -> tuple[NDArray[np.int64], NDArray[np.bool_]]:
-    """For each replica: how many of its partition are in its domain, and whether it is the first of them."""
+    """Return, for each replica, how many of its partition are in its domain, and whether it is the first of them."""
     count = np.zeros(domain.shape, dtype=np.int64)
     first = np.ones(domain.shape, dtype=bool)
     for index, row in enumerate(domain):
@@ -164,7 +164,7 @@ def alike(domain: NDArray[np.int32]) -> tuple[NDArray[np.int64], NDArray[np.bool
 
 
 def _excess(domain: NDArray[np.int32], limit: NDArray[np.int64]) -> NDArray[np.int64]:
-    """For each partition: replicas above the limit, over all domains of a level."""
+    """Count each partition's replicas above the limit, over all domains of a level."""
     count, first = alike(domain)
     over = np.where((domain >= 0) & first, np.maximum(count - np.r_[limit, 0][domain], 0), 0)
     total: NDArray[np.int64] = over.sum(axis=0)

@@ -105,7 +105,7 @@ def preview(
 def _fragment_moves(
     before: Ring, after: Ring, held_bytes: Mapping[int, float], fragments: FragmentBytes
 ) -> Iterator[tuple[int, int, float]]:
-    """For each device that a group gains: the device that it replaces, itself, and the bytes.
+    """Yield, for each device that a group gains, the device that it replaces, itself, and the bytes.
 
     What a silent device held is estimated from the others. A group that lacked devices counts as copying from its first.
     """
@@ -158,7 +158,7 @@ def _padded(table: Table, rows: int) -> Table:
 
 
 def _among(table: Table, other: Table) -> NDArray[np.bool_]:
-    """For each entry whether its partition has that device in the other table."""
+    """Return, for each entry, whether its partition has that device in the other table."""
     found = np.zeros(table.shape, dtype=np.bool_)
     for row in other:
         found |= table == row
@@ -166,7 +166,7 @@ def _among(table: Table, other: Table) -> NDArray[np.bool_]:
 
 
 def _sources(old: Table, new: Table, after: Ring) -> Table:
-    """For each entry of the new table the device that has the replica now."""
+    """Return, for each entry of the new table, the device that has the replica now."""
     here = np.array([*(device is not None for device in after.devices), False])
     alive = here[np.minimum(old, len(after.devices))] & (old != NO_DEVICE)
     leaving = alive & ~_among(old, new)

@@ -151,7 +151,10 @@ def _align(after: Table, before: Table) -> None:
 
 
 def _bring_near(after: Table, before: Table, devices: Sequence[Device | None]) -> None:
-    """Where several replicas of a partition move, pair each with the destination that shares its node, zone or region."""
+    """Pair each moving replica with the destination that shares its node, zone or region.
+
+    This matters only where several replicas of a partition move. It changes `after`.
+    """
     moved = after != before
     columns = np.flatnonzero(np.count_nonzero(moved, axis=0) > 1)
     if not len(columns):

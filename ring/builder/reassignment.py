@@ -74,7 +74,7 @@ def reassign(quotas: Quotas, home: NDArray[np.int32], locked: Bools, seed: int) 
 def _settle_leaves(
     work: ReassignmentState, shape: tuple[int, ...], leaf_of_slot: Numbers, leaf_of_device: Numbers
 ) -> None:
-    """Within domains that hold no partition twice: devices above their quota give, those below take."""
+    """Move replicas from devices above their quota to those below, within domains that hold no partition twice."""
     slots = np.arange(work.devices.size, dtype=np.int64).reshape(shape)
     _send_home(work, leaf_of_slot, leaf_of_device)
     while True:

@@ -72,7 +72,7 @@ class RebalancePlan:
 
     @property
     def step_count(self) -> int:
-        """In how many steps the change is done."""
+        """The number of steps that the change takes."""
         return int(self.steps.max(initial=0))
 
     @property
@@ -185,7 +185,7 @@ def locked_partitions(design: Design, memory: Memory | None, now_min: int) -> ND
 
 
 def merged_devices(design: Design, old: Ring | None) -> tuple[Device | None, ...]:
-    """By id: the devices of the design, and those of the old ring that are gone but hold replicas."""
+    """Return, by id, the devices of the design, and those of the old ring that are gone but hold replicas."""
     devices = {device.id: device for device in design.topology}
     if old is not None:
         counts = device_counts(old.table, len(old.devices))
@@ -240,7 +240,7 @@ def _check_powers(design: Design, old: Ring) -> None:
 
 
 def _steps(change: Change, design: Design) -> tuple[NDArray[np.uint8], NDArray[np.bool_]]:
-    """In which step each replica moves, and which of them are refills."""
+    """Return the step in which each replica moves, and which of the moves are refills."""
     moved = change.moved
     here = {device.id for device in design.topology if device.kind == design.settings.kind}
     id_max = int(np.max(change.before, where=change.before != NO_DEVICE, initial=0))

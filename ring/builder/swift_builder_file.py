@@ -72,7 +72,7 @@ def _convert(builder: dict[str, Any], seed: int) -> tuple[Design, Memory | None]
 
 
 def _moved_min(builder: dict[str, Any], part_count: int) -> np.ndarray[Any, np.dtype[np.uint32]]:
-    """When each partition moved: Swift keeps whole hours before a moment."""
+    """Return the minute in which each partition last moved. Swift keeps whole hours before a moment."""
     hours = builder.get("_last_part_moves")
     if not isinstance(hours, np.ndarray) or len(hours) != part_count:
         return np.zeros(part_count, dtype=np.uint32)

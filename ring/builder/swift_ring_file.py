@@ -273,7 +273,7 @@ class _Writer:
         self.index: dict[str, tuple[int, int, int, int, str, str]] = {}
 
     def places(self) -> tuple[int, int]:
-        """Where the next piece begins: in the file, and in the plain stream."""
+        """Return the offsets at which the next piece begins: in the file, and in the plain stream."""
         return len(_GZIP_HEAD) + self.packed.tell(), self.plain.tell()
 
     def piece(self, data: bytes) -> None:

@@ -131,7 +131,7 @@ def loads(text: str, known: Mapping[Place, int] | None = None) -> Design:
 
 
 def read(text: str, known: Mapping[Place, int] | None = None) -> Text:
-    """As `loads`, and whether every line has its id."""
+    """Parse a topology file like `loads`, and also tell whether every line has its id."""
     try:
         document = toml_document(text)
     except ValueError as error:

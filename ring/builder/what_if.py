@@ -158,7 +158,7 @@ def loss_of(design: Design, ring: Ring, lost_ids: Iterable[int], now_min: int, d
 
 
 def _on(ring: Ring, ids: Iterable[int]) -> NDArray[np.bool_]:
-    """For each entry of the ring's table whether it is one of these devices."""
+    """Return, for each entry of the ring's table, whether it is one of these devices."""
     flags = np.zeros(len(ring.devices) + 1, dtype=np.bool_)
     flags[[number for number in ids if number < len(ring.devices)]] = True
     found: NDArray[np.bool_] = flags[np.minimum(ring.table, np.uint32(len(ring.devices)))]
@@ -177,7 +177,7 @@ def _repair(survivors: Design, ring: Ring, now_min: int) -> tuple[RebalancePlan 
 
 
 def _sources(plan: RebalancePlan) -> Table:
-    """For each entry of the table the device that the replica is copied from; NO_DEVICE if there is nothing to copy yet.
+    """Return, for each entry of the table, the device that the replica is copied from, or NO_DEVICE if there is none yet.
 
     A replica that moves is copied from where it was, one that is made again from the first that is alive.
     """

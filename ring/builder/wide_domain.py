@@ -149,7 +149,7 @@ class WideDomain:
         return unplaced
 
     def _alike(self) -> Numbers:
-        """For each replica how many of its partition are in the same child, itself included."""
+        """Count, for each replica, those of its partition that are in the same child, itself included."""
         alike = np.zeros(self.child.shape, dtype=np.int64)
         for row in self.child:
             alike += self.child == row

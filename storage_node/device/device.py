@@ -257,7 +257,9 @@ class Device:
         except OSError as error:
             self._append_failed(batch, error)
             return False
-        batch.segment, batch.fd, batch.seed = log.number, log.fd, log.seed
+        batch.segment = log.number
+        batch.fd = log.fd
+        batch.seed = log.seed
         batch.start = batch.offset = log.offset
         batch.durable = log.durable
         return True
@@ -448,7 +450,8 @@ class Device:
         now = self._now_ms()
         written = self._upkeep.log_bytes
         if now - self._room_at_ms >= ROOM_CHECK_MS or abs(written - self._room_bytes) >= ROOM_CHECK_BYTES:
-            self._room_at_ms, self._room_bytes = now, written
+            self._room_at_ms = now
+            self._room_bytes = written
             self._room_now = self._measure_room()
         return self._room_now
 
@@ -473,10 +476,11 @@ class Device:
         self._turned_away(free + given_back_bytes + self.settings.fallocate_bytes)
 
     def _turned_away(self, enough_bytes: int) -> None:
-        self._turned_away_at_ms, self._turned_away_bytes = self._now_ms(), enough_bytes
+        self._turned_away_at_ms = self._now_ms()
+        self._turned_away_bytes = enough_bytes
 
-    def _make_room(self, length: int, held_bytes: int = 0) -> None:
-        """For a BlobWriter that holds so many bytes already: raises DeviceFull, DeviceFenced."""
+    def _check_room(self, length: int, held_bytes: int = 0) -> None:
+        """Check that a BlobWriter with `held_bytes` may write `length` more. Raises DeviceFull, DeviceFenced."""
         fence = self._parts.fence
         if fence is not None:
             raise DeviceFenced(fence.reason)
@@ -487,7 +491,7 @@ class Device:
             raise DeviceFull(f"{free} bytes are free, {kept_back} of them are reserved")
 
     def _blob_failed(self, error: OSError, held_bytes: int) -> NoReturn:
-        """For a BlobWriter. Want of room is no fault of the disk; anything else is."""
+        """Raise the error for a BlobWriter's failed write. Want of room is no fault of the disk; anything else fences it."""
         if error.errno in NO_ROOM:
             self._note_turned_away(held_bytes)
             raise DeviceFull(str(error)) from error
@@ -497,7 +501,7 @@ class Device:
 
     def open_write(self) -> BlobWriter:
         """Begin an object's data. Raises DeviceFull, DeviceFenced."""
-        self._make_room(0)
+        self._check_room(0)
         return BlobWriter(
             self._disk,
             self._parts.layout.incoming,
@@ -505,7 +509,7 @@ class Device:
             self._random_bytes(8) + self._token,
             self.settings.inline_bytes_max,
             self.settings.fallocate_bytes,
-            self._make_room,
+            self._check_room,
             self._blob_failed,
             buffers=self._buffers,
             direct=self.settings.direct_writes,
@@ -608,7 +612,7 @@ class Device:
         return bytes(msgpack.packb(tuple(self.statistics())))
 
     def _store_statistics(self) -> None:
-        """Where readers in other processes find them."""
+        """Store the statistics where readers in other processes find them."""
         if self._closed:
             return
         self._parts.let_go_of_recent()

@@ -50,7 +50,7 @@ def source_path(name: str) -> Path:
 
 
 def binary_path(name: str) -> Path:
-    """Where the binary of the current source belongs."""
+    """Return the path of the binary that belongs to the current source."""
     source = source_path(name)
     digest = hashlib.sha256(repr((_FLAGS, os.uname().machine)).encode() + HEADER.read_bytes() + source.read_bytes())
     return source.with_suffix(f".{digest.hexdigest()[:16]}.abi3.so")

@@ -144,7 +144,7 @@ class BulkSession:
                 if writer is None or writer.try_write(received):
                     continue
                 self._scope.deadline = inf  # a burst ends by itself when nothing moves
-                ended = await bursts.run(partial(self._pour, transfer_id, writer, received))
+                ended = await bursts.run(partial(self._write_burst, transfer_id, writer, received))
                 self._allow_silence()
                 if ended is not None:
                     return ended
@@ -152,10 +152,10 @@ class BulkSession:
         finally:
             self._reader.place = None
 
-    def _pour(
+    def _write_burst(
         self, transfer_id: int, writer: BlobWriter, data: memoryview, burst: Burst
     ) -> PutBlobHeader | Written | None:
-        """In a thread: write `data` and what follows it. A step is one buffer.
+        """Write `data` and the frames that follow it. It runs in a thread, and a step is one buffer.
 
         Once the commit has come, this finishes the writer, and returns as `_receive`.
         """

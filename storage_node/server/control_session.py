@@ -202,14 +202,17 @@ class ControlSession:
                 connection.queue(encode_answer(request_id, busy, version))
 
     def _read_for_earlier_release(self, operation: ReadOperation) -> Answer:
-        """It would take the empty data of a record that names a body for the object's bytes."""
+        """Read, but leave out the data of a record that names a body.
+
+        An earlier release would take that empty data for the object's bytes.
+        """
         answer = self.device.read(operation)
         if isinstance(answer, (Found, FoundNewest)) and answer.entry is not None and body_id_of(answer.entry.meta):
             return answer._replace(data=None)
         return answer
 
     def _go_on(self) -> None:
-        """After a slice, and when the peer has taken its answers: read on, serve on, or wait for the peer."""
+        """Read on, serve on, or wait for the peer. Call it after a slice, and when the peer has taken its answers."""
         connection = self._connection
         if connection.closed or self._working_off:
             return

@@ -206,7 +206,9 @@ class GroupCommit:
         self._stopping = True
         operations, sinks = self._under_way
         waiting = zip([*operations, *self._operations], [*sinks, *self._sinks], strict=True)
-        self._operations, self._sinks, self._under_way = [], [], ([], [])
+        self._operations = []
+        self._sinks = []
+        self._under_way = ([], [])
         for operation, (sink, token) in waiting:
             kind = Locked if type(operation) is LockObject else Written
             sink.answer(token, kind(Status.UNREACHABLE, detail="this device's commits have failed"))
@@ -252,7 +254,7 @@ class GroupCommit:
         self.policy.record(took_s)
 
     def _timed_sync(self, batch: Batch) -> float:
-        """In a thread: sync, and say for how many seconds that was blocked."""
+        """Sync the batch, and return the seconds for which that was blocked. It runs in a thread."""
         watch = Stopwatch()
         self._device.sync(batch)
         return watch.blocked_s()
@@ -287,7 +289,8 @@ class GroupCommit:
         count = len(operations)
         if count > self._settings.batch_operations_max or self._pending_bytes > self._settings.batch_bytes_max:
             count = self._count_within_limits()
-        self._operations, self._sinks = operations[count:], sinks[count:]
+        self._operations = operations[count:]
+        self._sinks = sinks[count:]
         if not self._operations:
             self._pending_bytes = 0
             return operations, sinks

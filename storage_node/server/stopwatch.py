@@ -56,7 +56,7 @@ _own = threading.local()
 
 
 def _begin_anew() -> None:
-    """In a process that was forked off: what the thread that forked had opened tells of that thread."""
+    """Forget the threads' open files after a fork. They tell of the parent's thread."""
     global _own
     _own = threading.local()
 
@@ -79,7 +79,8 @@ class Stopwatch:
     __slots__ = ("_delayed_s", "_started_s")
 
     def __init__(self) -> None:
-        self._delayed_s, self._started_s = run_delay_s(), perf_counter()
+        self._delayed_s = run_delay_s()
+        self._started_s = perf_counter()
 
     def blocked_s(self) -> float:
         """Seconds since then, without those for which the thread waited for a processor."""

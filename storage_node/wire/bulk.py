@@ -137,7 +137,8 @@ class BulkReader:
             if not (count := self._receive(payload[self._payload_bytes :], self._header)):
                 return None
             self._payload_bytes += count
-        self._header_bytes, self._payload = self._payload_bytes - len(payload), None
+        self._header_bytes = self._payload_bytes - len(payload)
+        self._payload = None
         check_payload(self._word, self._checksum, payload)
         return bool(self._word & RAW_FLAG), payload
 

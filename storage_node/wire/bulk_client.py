@@ -83,7 +83,7 @@ class _BulkConnection:
 
     @property
     def alive(self) -> bool:
-        """False if it was closed, or says something unasked."""
+        """Whether the connection is still open, and has said nothing unasked."""
         try:
             return self.transport.try_receive(1) is None
         except OSError:
@@ -191,7 +191,7 @@ class _Transfer:
         """Nobody has gone on with it for so long."""
 
     def make_way(self) -> None:
-        """Its client is slow: see `Shares.make_way`."""
+        """Mark this transfer's client as slow, so that another transfer may begin. See `Shares.make_way`."""
         if self._connection is not None and self._connection.place is not None:
             self._pool.shares.make_way(self._connection.place)
 
@@ -474,7 +474,7 @@ class BulkRead(_Transfer):
         return payload
 
     async def _take_end(self) -> None:
-        """After the last byte the server says that it was the last."""
+        """Receive the message with which the server confirms the last byte. Raises BulkFailed."""
         end: TransferEnd = self._read_message(await self._next(is_data=False), (BulkMessageKind.END,))[1]
         if end.status != Status.FOUND:
             raise BulkFailed(end.status, end.detail)

@@ -494,7 +494,8 @@ class DeviceClient:
         self._connection = Connection(
             self._hub, opened.transport, ANSWER_FRAME_BYTES_MAX, self._on_payload, self._on_lost
         )
-        self._replacement_known, self._introduced = self.filled, trio.Event()
+        self._replacement_known = self.filled
+        self._introduced = trio.Event()
         if self._replacement_known:
             self._usable = self._connection
             self._on_change()
@@ -594,7 +595,7 @@ class DeviceClient:
         return ago_s >= FILLING_POLL_S and (not self.filled or (self.version > 1 and ago_s >= PROGRESS_POLL_S))
 
     def _check_progress(self, connection: Connection, uuid: bytes) -> None:
-        """Before anything else is asked: has the device come as far as is remembered of it?"""
+        """Ask whether the device has come as far as is remembered of it. This precedes every other question."""
         known = self.remembered.question(uuid)
         self._checked = not known
 
@@ -602,7 +603,9 @@ class DeviceClient:
             if connection is self._connection and answer.status != Status.UNREACHABLE:
                 self._checked = True
                 if answer.status == Status.NEWER:
-                    self.filled, self.old_copy, self.first_filling = False, True, False
+                    self.filled = False
+                    self.old_copy = True
+                    self.first_filling = False
 
         timeout_ticks = int(self._settings.ping_timeout_s / TICK_S) + 1
         if known:

@@ -124,7 +124,8 @@ class Connection:
         if not size_bytes:
             return
         if parts:
-            self._framed, self._framed_bytes = [], 0
+            self._framed = []
+            self._framed_bytes = 0
         if not self._backlog:
             try:
                 transport = self._transport
@@ -155,7 +156,7 @@ class Connection:
 
     @property
     def reading(self) -> bool:
-        """False between pause_reading and resume_reading."""
+        """Whether input is read: False between pause_reading and resume_reading."""
         return self._reading
 
     def close(self) -> None:

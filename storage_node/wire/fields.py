@@ -505,7 +505,10 @@ def _are_items(items: dict[object, object]) -> bool:
 
 
 def _are_digests(digests: tuple[object, ...]) -> bool:
-    """Without a loop in Python: each replicator checks a digest for every partition of every device."""
+    """Whether all are digests.
+
+    It has no loop in Python, because each replicator checks a digest for every partition of every device.
+    """
     return set(map(type, digests)) <= {bytes} and set(map(len, cast("tuple[bytes, ...]", digests))) <= {HASH_BYTES}
 
 

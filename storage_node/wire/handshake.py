@@ -260,7 +260,8 @@ class ClientHandshake:
                 f"the server speaks versions {challenge.version_min} to {challenge.version_max} of the protocol, "
                 f"this client {self._hello.version_min} to {self._hello.version_max}"
             )
-        self._challenge, self._challenge_bytes = challenge, signed
+        self._challenge = challenge
+        self._challenge_bytes = signed
         return frame(pack((_proof(self._key, b"client", self._hello_bytes, signed),)))
 
     def _judge(self, challenge: _Challenge, payload: bytes) -> None:
@@ -364,7 +365,8 @@ class ServerHandshake:
 
     def _answer_hello(self, payload: bytes) -> bytes:
         hello = _read_hello(payload)
-        self._hello, self._hello_bytes = hello, payload
+        self._hello = hello
+        self._hello_bytes = payload
         low, high = self._versions
         low = max(low, self._version_min(hello.device_name) or low)
         best = min(high, hello.version_max)

@@ -153,7 +153,10 @@ class EpollHub(trio.abc.Instrument):
                 nursery.start_soon(self._tick)
                 task_status.started()
         finally:
-            threads, self._threads, self._after_input, self.running = self._threads, None, None, False
+            threads = self._threads
+            self._threads = None
+            self._after_input = None
+            self.running = False
             if threads is not None:
                 self.unregister(threads.fd)
                 await threads.close()
@@ -256,7 +259,8 @@ class EpollHub(trio.abc.Instrument):
             call_all = may_rest or not self._awake or self._ticks - all_called_tick >= REST_TICKS
             if call_all:
                 all_called_tick = self._ticks
-            due, self._awake = list(self._on_tick if call_all else self._awake), {}
+            due = list(self._on_tick if call_all else self._awake)
+            self._awake = {}
             for function in due:
                 if not function() and function in self._on_tick:
                     self._awake[function] = None
@@ -268,7 +272,8 @@ class EpollHub(trio.abc.Instrument):
             with trio.move_on_at(next_poll_s(REST_S)):
                 await self._tick_wanted.wait()
         finally:
-            self._ticks, self._rests_since_s = self.ticks, None
+            self._ticks = self.ticks
+            self._rests_since_s = None
 
 
 def _plain(events: int) -> int:

@@ -105,7 +105,7 @@ class Shares:
             del self._shares[share.project]
 
     def make_way(self, place: Place) -> None:
-        """This transfer's client is slow: if its project is at the limit of quick transfers, let the next one begin."""
+        """Mark a transfer's client as slow. If its project is at the limit of quick transfers, let the next one begin."""
         if not place.slow and place.share.quick_count >= self._quick_max:
             place.slow = True
             place.share.quick_count -= 1

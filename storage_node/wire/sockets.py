@@ -28,7 +28,7 @@ _UNIX_PATH_BYTES_MAX = 100
 
 
 class Address(NamedTuple):
-    """Where a server listens."""
+    """The address at which a server listens."""
 
     path: str
     """Of the Unix socket; empty for TCP."""

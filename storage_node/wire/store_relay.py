@@ -35,7 +35,7 @@ _VALID: Final = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59,
 
 
 def greeting(address: str) -> bytes:
-    """For a guest that has connected to this address."""
+    """Return the first bytes that the relay sends for a guest that has connected to this address."""
     return GREETING + address.encode() + b"\r\n\r\n"
 
 

@@ -327,7 +327,7 @@ async def receive_into(transport: Transport, buffers: Sequence[memoryview]) -> i
 
 
 async def send_all(transport: Transport, data: Buffer) -> None:
-    """Raises OSError."""
+    """Send all of the data, waiting for room as needed. Raises OSError."""
     count = transport.try_send(data)
     if count < len(data) or transport.holds_output:
         rest = memoryview(data)[count:]

@@ -161,14 +161,14 @@ class Sender(ABC):
             await round_.fill()
             for _, write in self._writes():
                 write.lend()
-            await bursts.run(partial(self._pour, round_, encryptor))
+            await bursts.run(partial(self._send_burst, round_, encryptor))
             await self._catch_up()
 
     def _writes(self) -> list[tuple[Target, BulkWrite]]:
         """The transfers that are under way."""
         return [(t, t.write) for t in self._targets if t.write is not None and not isinstance(t.write, ShortWrite)]
 
-    def _pour(self, round_: _Round, encryptor: Encrypting | None, burst: Burst) -> None:
+    def _send_burst(self, round_: _Round, encryptor: Encrypting | None, burst: Burst) -> None:
         """In a thread: send the round that is collected, and further ones until somebody is slow or fails."""
         writes = self._writes()
         while True:

@@ -52,7 +52,7 @@ _NO_BUFFER = memoryview(b"")
 
 
 def blob_path(root: str, blob_id: bytes) -> str:
-    """Where a blob lies, below the device's blobs directory."""
+    """Return the path of a blob, below the device's blobs directory."""
     name = blob_id.hex()
     return f"{root}/{name[:2]}/{name}"
 
@@ -239,7 +239,7 @@ class BlobWriter:
         self._blobs = blobs
         self._inline_bytes_max = inline_bytes_max
         self._fallocate_bytes = fallocate_bytes
-        self._make_room = make_room
+        self._check_room = make_room
         self._on_failure = on_failure
         self._direct = direct
         self._buffers = buffers or BufferPool(inline_bytes_max)
@@ -257,7 +257,7 @@ class BlobWriter:
 
     @property
     def in_memory(self) -> bool:
-        """True while all of it fits the log: finish() then does no I/O and needs no thread."""
+        """Whether all of it fits the log. Then finish() does no I/O and needs no thread."""
         return not self._path
 
     @property
@@ -270,7 +270,7 @@ class BlobWriter:
         return self._buffered + length <= len(self._buffer)
 
     def space(self, length: int) -> memoryview | None:
-        """Where the next bytes will stand, if they fit the buffer. Fill it and write this very view: it is not copied."""
+        """Return a view for the next bytes, if they fit the buffer. Fill it and write this very view: it is not copied."""
         self._space = self._buffer[self._buffered : self._buffered + length] if self.fits(length) else None
         return self._space
 
@@ -282,7 +282,8 @@ class BlobWriter:
         if data is not self._space:
             self._buffer[self._buffered : end] = data
         self._space = None
-        self.size_bytes, self._buffered = size_bytes, end
+        self.size_bytes = size_bytes
+        self._buffered = end
         return True
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -319,13 +320,13 @@ class BlobWriter:
         if end <= (self._reserved or self._inline_bytes_max):
             return
         if not self._path:
-            self._make_room(self._inline_bytes_max, 0)
+            self._check_room(self._inline_bytes_max, 0)
             path = f"{self._incoming}/{self.blob_id.hex()}"
             self._fd = self._disk.open(path, WRITE_NEW)
             self._path = path
         # A small file is not given what it would have to give back: that costs as much as writing half of it.
         step = max(min(self._fallocate_bytes, max(self._reserved, FALLOCATE_FIRST_BYTES)), end - self._reserved)
-        self._make_room(step, self._reserved)
+        self._check_room(step, self._reserved)
         self._disk.fallocate(self._fd, self._reserved, step)
         self._reserved += step
 
@@ -389,7 +390,9 @@ class BlobWriter:
         disk.close(fd)
 
     def _release_buffer(self) -> None:
-        buffer, self._buffer, self._space = self._buffer, _NO_BUFFER, None
+        buffer = self._buffer
+        self._buffer = _NO_BUFFER
+        self._space = None
         if buffer is not _NO_BUFFER:
             self._buffers.give_back(buffer)
 

@@ -51,7 +51,7 @@ class Disk(Protocol):
         ...
 
     def pread(self, fd: int, length: int, offset: int, /) -> bytes:
-        """At most `length` bytes; fewer only at the file's end."""
+        """Read `length` bytes at the offset; fewer only at the file's end."""
         ...
 
     def pread_cached(self, fd: int, buffer: bytearray, offset: int) -> int:
@@ -59,7 +59,7 @@ class Disk(Protocol):
         ...
 
     def pread_direct(self, fd: int, length: int, offset: int, /) -> bytes | memoryview:
-        """Like `pread`, but past the page cache where that is possible. Afterwards `fd` serves only this call."""
+        """Read like `pread`, but past the page cache where that is possible. Afterwards `fd` serves only this call."""
         ...
 
     def pwritev(self, fd: int, buffers: Sequence[bytes | bytearray | memoryview], offset: int, /) -> int:

@@ -208,7 +208,7 @@ def write_identity(disk: Disk, path: str, identity: Identity) -> None:
 
 
 def read_identity(disk: Disk, path: str) -> Identity:
-    """Raises NotADevice, DeviceDamaged."""
+    """Read a device's id, name and format from its device.json. Raises NotADevice, DeviceDamaged."""
     try:
         raw = read_file(disk, f"{path}/device.json")
     except (FileNotFoundError, NotADirectoryError):

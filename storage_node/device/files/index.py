@@ -293,7 +293,7 @@ def public_catalog(found: IndexedCatalog, meta: dict[bytes, tuple[bytes, int]]) 
 
 
 def digest_key(space: int, chunk: int) -> bytes:
-    """Where a chunk of a space's digests is kept."""
+    """Return the index key of a chunk of a space's digests."""
     return bytes((DIGEST_TAG, space)) + chunk.to_bytes(2, "big")
 
 

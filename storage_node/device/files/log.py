@@ -212,7 +212,8 @@ class Scan:
         at = offset - self._window_start
         if at < 0 or at + length > len(self._window):
             self._window = self._disk.pread(self._segment.fd, max(WINDOW_BYTES, length), offset)
-            self._window_start, at = offset, 0
+            self._window_start = offset
+            at = 0
         return self._window[at : at + length]
 
     def record_at(self, offset: int) -> Record | None:

@@ -93,7 +93,7 @@ class LogWriter:
 
     @property
     def position(self) -> Position:
-        """Where the next record will stand, a segment not yet begun included."""
+        """The position of the next record, which may be in a segment that is not begun yet."""
         return Position(self.next_number, SEGMENT_HEADER_BYTES) if self.fd < 0 else Position(self.number, self.offset)
 
     @property
@@ -147,7 +147,9 @@ class LogWriter:
                 self._leave()
             prepared, self._prepared = self._prepared, None
             self.next_number = prepared.number + 1
-            self.number, self.fd, self.seed = prepared.number, prepared.fd, prepared.seed
+            self.number = prepared.number
+            self.fd = prepared.fd
+            self.seed = prepared.seed
             self._zeroed = prepared.zeroed
             self.offset = self.durable = SEGMENT_HEADER_BYTES
 

@@ -89,7 +89,7 @@ def is_format_1(path: Path) -> bool:
 
 
 def mark_if_format_1(path: Path) -> None:
-    """To be called before a device is opened. Raises DeviceError, OSError."""
+    """Leave a mark in a device of format 1. Call it before the device is opened. Raises DeviceError, OSError."""
     # Release 0.1 does not count its openings.
     if not (path / OPENINGS_NAME).exists() and _has_old_index(path) and format_of(path) <= 2:
         (path / FORMAT_1_NAME).touch()
@@ -126,7 +126,7 @@ def _set_format(path: Path, number: int) -> None:
 
 
 def check_stopped(path: Path) -> None:
-    """Raises DeviceError unless this is a device that no process serves."""
+    """Check that this is a device that no process serves. Raises DeviceError."""
     disk = RealDisk()
     read_identity(disk, str(path))
     disk.close(take_lock(disk, str(path)))

@@ -117,7 +117,7 @@ def read_history(disk: Disk, path: str, uuid: bytes) -> History:
 
 
 def write_history(disk: Disk, path: str, history: History) -> None:
-    """Raises OSError."""
+    """Store the history of the device's openings. Raises OSError."""
     openings = [[opening.number, opening.id, *opening.start] for opening in history.openings]
     state = {"index_inode": history.index_inode, "closed": history.closed}
     write_file(disk, path, OPENINGS_NAME, sealed({"openings": openings, "lost": list(history.lost), **state}))

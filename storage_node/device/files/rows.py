@@ -79,7 +79,7 @@ def child_base(base: bytes, piece: bytes) -> bytes:
 
 
 def row_key(base: bytes, name: bytes) -> bytes:
-    """Where a row is kept."""
+    """Return the index key of a row."""
     while len(name) > PIECE_BYTES:
         base, name = child_base(base, name[:PIECE_BYTES]), name[PIECE_BYTES:]
     return base + name

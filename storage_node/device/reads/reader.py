@@ -177,7 +177,9 @@ class LocalReader:
         return _ANSWERS[kind](answer) if type(answer) is Status else answer
 
     def timestamps(self, hash_: bytes) -> tuple[int, ...] | None:
-        """Those of an object's data and metadata, to compare replicas by; () if it has no entry. None: ask `read`.
+        """Return the timestamps of an object's data and metadata, to compare replicas by; () if it has no entry.
+
+        None: ask `read`.
 
         A third of the cost of `read`, to which it leaves opening, checking and a device that is being filled.
         """
@@ -195,7 +197,7 @@ class LocalReader:
         return unpack_timestamps(value) if value else ()
 
     def open_read(self, hash_: bytes, key: bytes, timestamp: int | None = None) -> ObjectReader | Status:
-        """As Device.open_read; Status.UNREACHABLE as in read()."""
+        """Open an object for reading, like Device.open_read. Status.UNREACHABLE means the same as in read()."""
         found: ObjectReader | Status = self._attempt(_open_read, (hash_, key, timestamp))
         if found is Status.CORRUPT:
             self._note_lost(hash_, key)
@@ -296,7 +298,8 @@ class LocalReader:
             if recent is not None:
                 recent.close()
             return None
-        self._known_files, self.problem = files, ""
+        self._known_files = files
+        self.problem = ""
         segments = SegmentCache(self._disk, layout.log, identity.uuid, self._settings.open_segments_max)
         self._parts = _Parts(View(self._disk, segments, layout.blobs), segments, recent, index, files)
         return self._parts

@@ -89,7 +89,7 @@ class Checkpoint(SteppedWork):
         self._committed = False
 
     def _call(self, function: Callable[[], T]) -> T:
-        """In the thread that owns the index's write transaction."""
+        """Call the function in the thread that owns the index's write transaction."""
         return function() if self._worker is None else self._worker.call(function)
 
     def _run(self) -> Steps:

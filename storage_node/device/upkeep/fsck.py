@@ -114,7 +114,7 @@ def examine(
 
 
 def _remove_orphans(parts: Parts) -> int:
-    """As the device's own sweep after opening: how many there were."""
+    """Remove the blobs that no entry names, as the device does after opening. Returns their number."""
     queue: list[bytes] = []
     drive(SweepOrphans(parts.disk, parts.layout.blobs, b"\0" * 8, parts.fresh_view, queue))
     count = len(queue)

@@ -212,7 +212,7 @@ class Parts:
                 write_fence(self.disk, self.layout.root, fence)
 
     def take_down_fence(self) -> None:
-        """Raises OSError."""
+        """Remove the device's fence, on the disk and in memory. Raises OSError."""
         remove_fence(self.disk, self.layout.root)
         self.fence = None
 

@@ -419,7 +419,8 @@ class Recovery:
     def _at(self, number: int, offset: int) -> None:
         """Everything before this is in place, or noted."""
         batch = self._replayer.batch
-        batch.segment, batch.offset = number, offset
+        batch.segment = number
+        batch.offset = offset
         self._state.size[number] = offset
 
     # ------------------------------------------------------------------------------------------------------- the index

@@ -151,9 +151,13 @@ class Applier:
         found = loaded.catalog
         if found.length:
             self.count_live(found.segment, -found.length)
-        found.segment, found.offset, found.length = segment, record.offset, record.length
+        found.segment = segment
+        found.offset = record.offset
+        found.length = record.length
         self.count_live(segment, record.length)
-        found.created, found.deleted, found.touched = record.timestamp, record.timestamp_2, record.size
+        found.created = record.timestamp
+        found.deleted = record.timestamp_2
+        found.touched = record.size
         found.meta = record.meta
         loaded.changed = True
 
@@ -173,14 +177,19 @@ class Applier:
                     batch.counters.containers += change
                 else:
                     batch.counters.accounts += change
-            loaded.digest_before, loaded.live_before, loaded.changed = digest, live, False
+            loaded.digest_before = digest
+            loaded.live_before = live
+            loaded.changed = False
             self._last_catalog = value, loaded
         batch.catalogs = {}
 
     # -------------------------------------------------------------------------------------------------------------- rows
 
     def find_row(self, space: int, hash_: bytes, name: bytes) -> tuple[bytes, bytes | None]:
-        """Where a row is kept and its value; the key that it would have as a live one, and None, if there is none."""
+        """Return a row's index key and value.
+
+        For a missing row, return the key that it would have as a live one, and None.
+        """
         if len(name) <= rows.PIECE_BYTES:
             place = hash_ + name
             index_key, dead_key = ROW_TAGS[space] + place, DEAD_ROW_TAGS[space] + place

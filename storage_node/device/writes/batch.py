@@ -156,5 +156,5 @@ class Batch:
 
     @property
     def needs_sync(self) -> bool:
-        """False when nothing was appended (only locks, or all refused): sync() then returns at once."""
+        """Whether there are unsynced records. If there were only locks, or all was refused, sync() returns at once."""
         return bool(self.records) and not self.synced

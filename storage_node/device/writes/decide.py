@@ -227,7 +227,7 @@ class Decider(Applier):
         return self._put(PutObject(*operation[:4], data), OBJECT, len(data), data)
 
     def _put_blob(self, operation: PutBlob) -> Written:
-        """Like PutObject, its data in a finished writer."""
+        """Decide a write like PutObject, whose data is in a finished writer."""
         writer = operation.writer
         if not isinstance(writer, BlobWriter) or not writer.finished:
             return Written(Status.REFUSED, detail="the writer of a PutBlob is not finished")

@@ -222,7 +222,7 @@ def test_room_is_asked_for_before_it_is_taken(memory_path: Path) -> None:
         if len(asked) > 3:
             raise DeviceFull("enough")
 
-    writer._make_room = make_room
+    writer._check_room = make_room
     writer.write(bytes(1 << 20))
     writer.write(bytes(1 << 19))
     with pytest.raises(DeviceFull):
