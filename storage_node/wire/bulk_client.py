@@ -169,7 +169,7 @@ class BulkPool:
         for transfer in list(self.transfers):
             rested_s = trio.current_time() - transfer.rests_since_s
             if rested_s >= self.settings.bulk_slow_s:
-                transfer.make_way()
+                transfer.mark_slow()
             transfer.maintain(rested_s)
 
     def close_idle(self, older_than_s: float = 0.0) -> None:
@@ -190,10 +190,10 @@ class _Transfer:
     def maintain(self, rested_s: float) -> None:
         """Nobody has gone on with it for so long."""
 
-    def make_way(self) -> None:
-        """Mark this transfer's client as slow, so that another transfer may begin. See `Shares.make_way`."""
+    def mark_slow(self) -> None:
+        """Mark this transfer's client as slow, so that another transfer may begin. See `Shares.mark_slow`."""
         if self._connection is not None and self._connection.place is not None:
-            self._pool.shares.make_way(self._connection.place)
+            self._pool.shares.mark_slow(self._connection.place)
 
     def _use(self, connection: _BulkConnection) -> None:
         self._pool.transfers[self] = None

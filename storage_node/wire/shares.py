@@ -104,7 +104,7 @@ class Shares:
         if not share.held_count and not share.waiting:
             del self._shares[share.project]
 
-    def make_way(self, place: Place) -> None:
+    def mark_slow(self, place: Place) -> None:
         """Mark a transfer's client as slow. If its project is at the limit of quick transfers, let the next one begin."""
         if not place.slow and place.share.quick_count >= self._quick_max:
             place.slow = True

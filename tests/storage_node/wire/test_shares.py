@@ -16,7 +16,7 @@ def fill(shares: Shares, project: str, *, slow: bool = True) -> list[Place]:
     while (place := shares.try_take()) is not None:
         places.append(place)
         if slow:
-            shares.make_way(place)
+            shares.mark_slow(place)
     PROJECT.reset(token)
     return places
 
@@ -97,4 +97,4 @@ def test_uploads_to_several_devices_never_deadlock(uploads: list[tuple[str, set[
         held = [(shares, place) for upload in under_way for shares, place in upload if place.granted.is_set()]
         if held and data.draw(st.booleans()):
             shares, place = held[data.draw(st.integers(0, len(held) - 1))]
-            shares.make_way(place)
+            shares.mark_slow(place)
