@@ -44,7 +44,7 @@ class _Work:
         self.done = trio.Event()
 
     async def run(self) -> None:
-        """Raises nothing but cancellation."""
+        """Do the work, and keep its result or error. Raises nothing but cancellation."""
         try:
             self._outcome = await self._work()
         except Exception as error:

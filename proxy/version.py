@@ -8,7 +8,7 @@ from importlib.metadata import PackageNotFoundError, version
 
 @cache
 def installed_version() -> str:
-    """As it was at the first call: an upgrade of the package does not change a running process."""
+    """Return the version as it was at the first call: an upgrade of the package does not change a running process."""
     try:
         return version("ringstead")
     except PackageNotFoundError:

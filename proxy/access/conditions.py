@@ -320,12 +320,15 @@ def _if_match(text: str) -> str:
 
 
 def _if_none_match(text: str) -> str | None:
-    """Only `*` counts, as AWS accepts nothing else. With a made-up ETag a write would overwrite any object."""
+    """Return the value of the condition key for If-None-Match: `*` or None.
+
+    AWS accepts nothing else. With a made-up ETag a write would overwrite any object.
+    """
     return "*" if "*" in entity_tags(text.encode("latin-1")) else None
 
 
 def _retained_until(context: Context) -> str | None:
-    """In seconds since 1970, as it will be stored."""
+    """Return the requested end of retention in seconds since 1970, as it will be stored."""
     until_us = moment(context.facts.headers.get(HEADER_OF["s3:object-lock-retain-until-date"], b"").decode("latin-1"))
     return None if until_us is None else str(until_us // 1_000_000)
 
@@ -337,7 +340,10 @@ def _remaining_days(context: Context) -> Value:
 
 
 def _signature_age(context: Context) -> Value:
-    """In milliseconds, rounded up to seconds as `_second` explains. AWS defines it as 0 for version 2."""
+    """Return the signature's age in milliseconds, rounded up to seconds as `_second` explains.
+
+    AWS defines it as 0 for version 2.
+    """
     signature = context.facts.signature
     if signature.version == VERSION_2:
         return "0"

@@ -124,7 +124,7 @@ class Needs:
 
     @cached_property
     def all_keys(self) -> frozenset[str]:
-        """Its condition keys, wherever they come from."""
+        """All of the operation's condition keys, wherever they come from."""
         creation = ("s3:ObjectCreationOperation",) if self.action is Action.PUT_OBJECT else ()
         return frozenset((*self.keys, *self.from_body, *self.from_upload, *self.from_source, *creation))
 

@@ -75,7 +75,7 @@ _AFTER_0_2: Final = (
 
 
 def check_readable_by_0_2(policy: Policy) -> None:
-    """Raises MalformedPolicy for a condition key that would make a node of release 0.2 deny every request."""
+    """Refuse a condition key that would make a node of release 0.2 deny every request. Raises MalformedPolicy."""
     unknown = tuple(map(str.lower, _AFTER_0_2))
     for statement in policy.statements:
         for name in statement.keys:

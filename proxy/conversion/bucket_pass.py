@@ -68,7 +68,8 @@ class BucketPass:
         self._bucket = bucket
         self._take_of_daemon = take
         self._note = note
-        self._saving, self._pacing = trio.Lock(), trio.Lock()
+        self._saving = trio.Lock()
+        self._pacing = trio.Lock()
         self._saved_s = trio.current_time()
         self._failures = 0
 
@@ -158,7 +159,7 @@ class BucketPass:
             await self._save()
 
     async def _save(self) -> None:
-        """Raises _Stopped."""
+        """Store the progress. Raises _Stopped if the conversion was paused or replaced, or another pass has saved."""
         async with self._saving:
             known, progress = self._stored, replace(self._progress, updated_us=self._store.now_us())
 

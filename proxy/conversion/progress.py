@@ -100,7 +100,7 @@ def unpack_conversion(data: bytes) -> Conversion:
 
 
 def record_name(account: str, bucket: bytes) -> ObjectName:
-    """Where a bucket's conversion is stored."""
+    """Return the name of the record of a bucket's conversion."""
     return ObjectName(RESERVED_ACCOUNT, RECORDS, account.encode() + b"/" + bucket)
 
 

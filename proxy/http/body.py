@@ -81,7 +81,7 @@ class _Body:
             raise self._break(error) from error
 
     async def _receive(self, size_max: int) -> bytes:
-        """At least one byte, at most so many, read-ahead first."""
+        """Return between one and `size_max` bytes, first from what was read ahead."""
         wire = self._wire
         if wire.buffer:
             data = wire.buffer[:size_max]
@@ -106,7 +106,8 @@ class _Body:
         if self._must_continue or self._broken or wire.expired:
             return b""
         if wire.buffer:
-            data, wire.buffer = wire.buffer[:size_max], wire.buffer[size_max:]
+            data = wire.buffer[:size_max]
+            wire.buffer = wire.buffer[size_max:]
             return data
         try:
             return wire.take(size_max)
@@ -143,7 +144,9 @@ class LengthBody(_Body):
             return b""
         wire = self._wire
         if len(wire.buffer) == left:  # a small body has come with its head
-            data, wire.buffer, self._left = wire.buffer, b"", 0
+            data = wire.buffer
+            wire.buffer = b""
+            self._left = 0
             return data
         data = await self._receive(left if left < PIECE_BYTES_MAX else PIECE_BYTES_MAX)
         self._left = left - len(data)

@@ -100,7 +100,7 @@ class ChunkedDecoder:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def _check_line_bytes(self, line_bytes: int) -> None:
-        """Raises `MalformedBody` for a line, complete or not, that is longer than it may be."""
+        """Refuse a line, complete or not, that is longer than it may be. Raises `MalformedBody`."""
         if self._expecting is Expecting.SIZE and line_bytes > SIZE_LINE_BYTES_MAX:
             raise MalformedBody("a chunk's size line is too long")
         if self._trailer_bytes + line_bytes > TRAILER_BYTES_MAX:

@@ -118,9 +118,11 @@ class ClientSocket:
     async def park_for_body(self) -> None:
         """Wait for a body with no task, to rejoin a cohort. Only where `stages.enter` is allowed. Raises `TooSlow`."""
         if not self.expired:
-            self.waits_for, self._parked_for_body = Wait.BODY, True
+            self.waits_for = Wait.BODY
+            self._parked_for_body = True
             await park()
-            self.waits_for, self._parked_for_body = Wait.NOTHING, False
+            self.waits_for = Wait.NOTHING
+            self._parked_for_body = False
         if self.expired:
             raise TooSlow
 
@@ -178,7 +180,7 @@ class ClientSocket:
         await trio.lowlevel.checkpoint()
 
     def give(self, data: bytes | memoryview) -> int:
-        """As much of it as there is room for: how many bytes. Raises `ClientGone`."""
+        """Send as much as there is room for, and return the number of bytes. Raises `ClientGone`."""
         try:
             sent = self._send(data)
         except BlockingIOError:

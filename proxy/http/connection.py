@@ -107,11 +107,16 @@ class Connection:
             self.wire.close(reset)
 
     async def _take_greeting(self, relay: Relay) -> Tls | None:
-        """None unless the connection is relayed. Then its client is no address, and has none of its peer's rights."""
+        """Accept a relay's greeting, and return the TLS to use. None: the connection is not relayed.
+
+        The client of a relayed connection is no address, and has none of its peer's rights.
+        """
         wire = self.wire
         wire.buffer = await wire.receive(HEAD_READ_BYTES, Wait.HEAD)
         if (tls := relay.tls_for(wire.buffer)) is not None:
-            wire.buffer, wire.client, self._handler = b"", f"relayed, through {wire.client}", relay.handler
+            wire.buffer = b""
+            wire.client = f"relayed, through {wire.client}"
+            self._handler = relay.handler
             await wire.send(relay.accepted)
         return tls
 
@@ -492,7 +497,7 @@ def _find(error: BaseException, kind: type[BodyError]) -> BodyError | None:
 
 
 def _without_empty_lines(buffer: bytes) -> bytes:
-    """Without the empty lines that some clients send behind a body (RFC 9112, section 2.2): two are forgiven."""
+    """Remove the empty lines that some clients send behind a body (RFC 9112, section 2.2). Two are forgiven."""
     for _ in range(2):
         buffer = buffer.removeprefix(b"\r\n")
     if buffer.startswith(b"\r\n"):

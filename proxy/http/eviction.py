@@ -28,7 +28,10 @@ PAUSED_S: Final = 10.0
 
 
 def who_gives_way(wires: Iterable[ClientSocket], count_max: int = AT_ONCE_MAX) -> list[ClientSocket]:
-    """Those whose places may be taken now; none where everybody is at work, or about to be. `wires` come oldest first."""
+    """Choose connections to close for new ones; none where everybody is at work, or about to be.
+
+    `wires` come oldest first.
+    """
     present = [wire for wire in wires if not wire.expired]
     resting = [wire for wire in present if wire.at_rest]
     if resting:

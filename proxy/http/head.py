@@ -207,7 +207,7 @@ class HeadParser:
         return length
 
     def _coding(self, value: bytes, is_http11: bool) -> bool:
-        """True: the body is chunked. There is no other transfer coding that we take."""
+        """Return True for the transfer coding chunked. Raises `HttpError` for any other."""
         if value.lower() == b"chunked" and is_http11:
             return True
         self._parser = httptools.HttpRequestParser(self)
@@ -248,7 +248,7 @@ class HeadParser:
 
 
 def check_limits(head: bytes, limits: HttpLimits) -> None:
-    """Raises `HttpError` 414 or 431 for a whole head in which something is too long or too many."""
+    """Refuse a whole head in which something is too long or too many. Raises `HttpError` 414 or 431."""
     if head.count(b"\r\n") - 2 > limits.header_count_max:
         raise HttpError(431, f"a request may have {limits.header_count_max} headers at most")
     if len(head) <= limits.header_bytes_max and len(head) <= limits.request_line_bytes_max:
@@ -269,7 +269,7 @@ def header_too_long(head: bytes, limits: HttpLimits) -> HttpError:
 
 
 def check_partial(buffer: bytes, limits: HttpLimits) -> None:
-    """Raises `HttpError` for a head that has not ended yet and can't become a good one, so that it is not waited for."""
+    """Refuse an unfinished head that can't become a good one, so that it is not waited for. Raises `HttpError`."""
     if buffer.startswith(b"\x16\x03"):
         raise HttpError(400, "this port speaks plain HTTP, and this was the beginning of a TLS handshake")
     if buffer.count(b"\n") != buffer.count(b"\r\n"):

@@ -133,7 +133,8 @@ class TaskPool:
                 if following := self._run_stages():
                     await following
             if not self._stages_due and any(self._stages):
-                self._stages_due, job = True, _Job.RUN_STAGES
+                self._stages_due = True
+                job = _Job.RUN_STAGES
                 await trio.lowlevel.cancel_shielded_checkpoint()  # the other tasks of this turn add theirs
             elif len(self._idle) < IDLE_MAX:
                 job = await worker.wait(self._idle)
@@ -233,7 +234,10 @@ class TaskPool:
         connection.watched = True
 
     def _ended(self, connection: PooledConnection) -> None:
-        """Its socket is closed. Epoll still reports its number while a child process that is starting holds a copy."""
+        """Forget a connection whose socket is closed.
+
+        Epoll still reports its number while a child process that is starting holds a copy.
+        """
         if self._connections.get(connection.fd) is connection:
             del self._connections[connection.fd]
 

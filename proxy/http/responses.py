@@ -84,12 +84,12 @@ class Stamps:
 
 
 def has_header(headers: HeaderList, name: bytes) -> bool:
-    """True: a header of that (lower-case) name is in the list."""
+    """Whether a header of that (lower-case) name is in the list."""
     return any(len(key) == len(name) and key.lower() == name for key, _ in headers)
 
 
 def sends_body(method: str, status: int) -> bool:
-    """False: the response has no body whatever it says of one (RFC 9110, section 6.4.1)."""
+    """Whether the response can have a body, whatever it says of one (RFC 9110, section 6.4.1)."""
     return method != "HEAD" and status not in BODILESS
 
 

@@ -51,7 +51,7 @@ class ClientTimeout:
         """How long the client has moved nothing while it was waited for, as of the last sweep."""
 
     def is_over(self, wait: Wait, requests: int, moved_bytes: int, elapsed_s: float, limits: HttpLimits) -> bool:
-        """True: the client has been waited for long enough.
+        """Whether the client has been waited for long enough.
 
         `requests` and `moved_bytes` are the connection's counts so far; `elapsed_s` is the time since the last sweep.
         """

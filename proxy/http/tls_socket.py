@@ -70,7 +70,7 @@ class TlsStream(Protocol):
         """Encrypt and send: how many bytes were taken."""
 
     def try_send_vector(self, buffers: Sequence[bytes | memoryview]) -> int:
-        """Like `try_send`, for several buffers in one go."""
+        """Send several buffers in one go, like `try_send`."""
 
     def try_end(self) -> None:
         """Tell the client that nothing follows (close_notify)."""

@@ -43,7 +43,7 @@ def caller_arn(user: User) -> str:
 
 
 def denied(user: User, action: object, arn: str) -> IamError:
-    """For a caller whose policies don't allow a request."""
+    """Return the error for a caller whose policies don't allow a request."""
     return IamError(
         "AccessDenied", f"User: {caller_arn(user)} is not authorized to perform: {action} on resource: {arn}"
     )

@@ -71,12 +71,12 @@ class IamError(Exception):
 
 
 def invalid(message: str) -> IamError:
-    """For a parameter that is missing or malformed."""
+    """Return the error for a parameter that is missing or malformed."""
     return IamError("ValidationError", message)
 
 
 def check_limit(count: int, count_max: int, what: str) -> None:
-    """Raises LimitExceeded."""
+    """Refuse a count above its limit. Raises LimitExceeded."""
     if count > count_max:
         raise IamError("LimitExceeded", f"The limit is {count_max} {what}.")
 
@@ -149,7 +149,7 @@ class Parameters:
         raise invalid(f"{name} must be one of {', '.join(filter(None, choices))}.")
 
     def flag(self, name: str) -> bool:
-        """True or false; false unless given."""
+        """Read a parameter that is `true` or `false`. The default is false."""
         return self.choice(name, ("true", "false"), "false") == "true"
 
     def members(self, name: str, field: str = "", default: str | None = None, chars_max: int = 255) -> list[str]:

@@ -64,7 +64,7 @@ class ConsoleProfile:
         return replace(self, generation=self.generation + 1, ended_sessions={})
 
     def reset(self) -> ConsoleProfile:
-        """Without second factors, and with all sessions ended."""
+        """Return the profile without second factors, and with all sessions ended."""
         return ConsoleProfile(generation=self.generation + 1)
 
 
@@ -77,7 +77,10 @@ class ConsoleProfiles:
         self._cache: Cache[ConsoleProfile] = Cache(monotonic, CACHE_S)
 
     async def get(self, user: User, *, fresh: bool = False) -> ConsoleProfile:
-        """As it is now if `fresh`. Else at most CACHE_S old, or `STALE_S` while no majority answers."""
+        """Return the user's profile, as it is now if `fresh`.
+
+        Else it is at most CACHE_S old, or `STALE_S` while no majority answers.
+        """
         return await (self._cache.reload if fresh else self._cache.get)(_name(user), self._read)
 
     async def change(self, user: User, change: Callable[[ConsoleProfile], ConsoleProfile]) -> ConsoleProfile:

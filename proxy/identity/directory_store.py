@@ -80,7 +80,7 @@ async def all_directories(store: ObjectStore) -> list[Directory]:
 
 
 def check_room(directory: Directory) -> None:
-    """Raises DirectoryFull where `write_directory` would."""
+    """Check that `write_directory` could store the directory. Raises DirectoryFull."""
     _encode(directory, revokes=False)
 
 

@@ -209,7 +209,7 @@ class Identity:
         return await self.registry(fresh=fresh) if needs_registry(record, project) else EMPTY
 
     def _fresh_until_s(self, record: UserRecord, project: str) -> float:
-        """Until when a user's role in a project may be cached."""
+        """Return the time until which a user's role in a project may be cached."""
         until_s = self._records.fresh_until_s(record.user.full_name, record)
         return min(until_s, self._registry.fresh_until_s("")) if needs_registry(record, project) else until_s
 
@@ -264,7 +264,7 @@ class Identity:
         raise UnknownAccessKey("no user has this access key")
 
     async def _open_session(self, access_key: str, token: bytes) -> tuple[float, User, str]:
-        """Until when the answer may be cached, who has this session, and its secret key."""
+        """Check a session token. Returns until when the answer may be cached, who has this session, and its secret key."""
         opened = self.session_tokens.open(access_key, token)
         if opened is None:
             raise BadCredentials("the session token is not valid")
@@ -391,17 +391,17 @@ class Identity:
         return NewUser(in_role(record.user, project, role) if role else record.user, access_key, secret_key, password)
 
     def check_storable(self, role: ProjectRole) -> None:
-        """Raises InvalidUser for a role that some machine of the cluster may not know."""
+        """Refuse a role that some machine of the cluster may not know. Raises InvalidUser."""
         if role.needs_format_3 and not has_format_3(self.store.cluster):
             raise InvalidUser(f"the role {role} can be given once all nodes are upgraded (ringstead upgrade finish)")
 
     def require_format_3(self, features: str) -> None:
-        """Raises InvalidUser while some machine of the cluster may take a record with these features for damaged."""
+        """Refuse these features while some machine may take a record with them for damaged. Raises InvalidUser."""
         if not has_format_3(self.store.cluster):
             raise InvalidUser(f"{features} work once all nodes are upgraded (ringstead upgrade finish)")
 
     def require_format_4(self, features: str) -> None:
-        """Like `require_format_3`, for what release 0.3 does not know."""
+        """Refuse features that release 0.3 does not know, like `require_format_3`."""
         if not has_format_4(self.store.cluster):
             raise InvalidUser(f"{features} work once all nodes are upgraded (ringstead upgrade finish)")
 

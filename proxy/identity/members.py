@@ -127,7 +127,7 @@ class Members:
         await identity.change_registry(renamed)
 
     async def _check_free(self, name: str, domain: str, user_id: str = "") -> None:
-        """Raises UserExists if a user of the domain, other than `user_id`, has the name or had it first."""
+        """Check that no user of the domain, other than `user_id`, has the name or had it first. Raises UserExists."""
         for other in await self._identity.users.namesakes(name, domain):
             if other.user.full_name != user_id:
                 if (now := (await self._identity.registry(fresh=True)).user_name(other.user)) != name:
@@ -137,7 +137,7 @@ class Members:
     async def update_user(
         self, user_id: str, *, email: str | None = None, password: str | None = None, **changes: Any
     ) -> UserRecord:
-        """Also changes `name`, `description`, `default_project`, `enabled` and `attributes`.
+        """Change a user's email, password, `name`, `description`, `default_project`, `enabled` and `attributes`.
 
         Disabling and a new password end all tokens. If one value is refused, nothing changes.
         """
@@ -243,7 +243,7 @@ class Members:
         await self._change_user_roles(user_id, listed, change, present)
 
     async def _change_user_roles(self, user_id: str, project: Project | None, change: Change, adds: bool) -> None:
-        """Without a project, the roles are for the system."""
+        """Change a user's roles in a project. Without a project, the roles are for the system."""
         if project is None:
             await self._identity.change_profile(user_id, change)
         elif adds:
@@ -369,7 +369,7 @@ def given_to(holder: Profile | Group, registry: Registry) -> list[tuple[str, str
 
 
 def _check_project(registry: Registry, project: Project, adds: bool) -> None:
-    """Raises unless a group's roles in the project may change. They can be taken away during its deletion too."""
+    """Check that a group's roles in the project may change. They can be taken away during its deletion too."""
     current = registry.current(project)
     if adds:
         current.check_not_deleting()

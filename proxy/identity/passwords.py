@@ -33,7 +33,7 @@ _COUNTERS_MAX: Final = 50_000
 
 
 class Rate(NamedTuple):
-    """So many failures at once, then one in each interval."""
+    """A limit on failures: so many at once, then one in each interval."""
 
     burst: int
     interval_s: float

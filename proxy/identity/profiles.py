@@ -50,7 +50,7 @@ class ProjectRole(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> ProjectRole | None:
-        """As in Keystone, a role's name may be in any case."""
+        """Find a role by its name in any case, as Keystone does."""
         return next((role for role in cls if role.lower() == str(value).lower()), None)
 
 

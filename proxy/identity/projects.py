@@ -164,7 +164,10 @@ class Projects:
         return False
 
     async def check_deletable(self, name: str) -> None:
-        """Raises Conflict while the object store holds something of the project, and Unavailable while it may."""
+        """Check that the object store holds nothing of the project.
+
+        Raises Conflict, or Unavailable if that is not certain.
+        """
         store = self._identity.store
         if (await self.get(name)).name == DEFAULT_PROJECT:
             raise Conflict(f"the project {name} is built in and can't be deleted")
@@ -234,7 +237,10 @@ class Projects:
                     await take(self._identity, record.user.full_name, partial(self.current, project), clear)
 
     async def _drop_orphaned_roles(self, name: str) -> None:
-        """Before data format 3, a grant could outlast its project. Raises Conflict if a role's project exists."""
+        """Remove the users' roles in a project that is gone. Raises Conflict if it exists.
+
+        Before data format 3, a grant could outlast its project.
+        """
         users = self._identity.users
 
         async def check_absent() -> None:
@@ -334,7 +340,10 @@ def _marked(registries: tuple[Registry, ...], record: UserRecord) -> UserRecord:
 
 
 def _marked_early(registries: tuple[Registry, ...], record: UserRecord) -> UserRecord:
-    """Before the registry is written, nobody is unmarked: `registries` may be stale, and the write may fail."""
+    """Mark a user as suspended before the registry is written, if `registries` demand that.
+
+    Nobody is unmarked yet: `registries` may be stale, and the write may fail.
+    """
     return record if record.profile.suspended else _marked(registries, record)
 
 

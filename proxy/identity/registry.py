@@ -68,7 +68,7 @@ class Project:
     attributes: str = ""
 
     def check_not_deleting(self) -> None:
-        """Raises Conflict if nothing may be granted in it any more."""
+        """Check that roles may still be granted in the project. Raises Conflict."""
         if self.deleting:
             raise Conflict(
                 f"project {self.name} is being deleted; if that was interrupted, delete it again or enable it"

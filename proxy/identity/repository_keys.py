@@ -30,7 +30,8 @@ class RepositoryKeys:
     """Proxies follow a change within `known_s`. Asynchronous methods raise Unavailable."""
 
     def __init__(self, records: StoredRecords, key: bytes, monotonic: Callable[[], float], known_s: float) -> None:
-        self._records, self._key = records, key
+        self._records = records
+        self._key = key
         self._known: Cache[tuple[User, str]] = Cache(monotonic, known_s)
 
     async def grant(self, project: str, instance_id: str, grant: RepositoryGrant) -> tuple[str, str]:

@@ -46,7 +46,7 @@ class Login:
 
     @property
     def actor(self) -> UserRecord:
-        """Under whose ID the bearer acts."""
+        """The user under whose ID the bearer acts."""
         return self.trustor if self.trustor and self.trust and self.trust.impersonation else self.record
 
 

@@ -207,7 +207,7 @@ class User:
 
     @property
     def role(self) -> ProjectRole | None:
-        """Their role in `project`. IAM users and IAM roles have policies instead."""
+        """The user's role in `project`. IAM users and IAM roles have policies instead."""
         if self.iam is not None:
             return None
         if self.guest:
@@ -307,7 +307,7 @@ def is_access_key(access_key: str) -> bool:
 
 
 def check_new_user(project: str, name: str, display_name: str, email: str) -> None:
-    """Raises InvalidUser."""
+    """Check the names and texts of a new user. Raises InvalidUser."""
     check_name(project, "project")
     check_name(name, "user name")
     check_text(display_name, "display name")
@@ -315,7 +315,7 @@ def check_new_user(project: str, name: str, display_name: str, email: str) -> No
 
 
 def check_name(value: str, what: str) -> None:
-    """Raises InvalidUser unless a project or a user may be called so."""
+    """Check that a project or a user may be called so. Raises InvalidUser."""
     if not is_name(value):
         raise InvalidUser(
             f"the {what} {value!r} must be 1 to {NAME_BYTES_MAX} bytes without spaces, control characters or any of "
@@ -324,7 +324,7 @@ def check_name(value: str, what: str) -> None:
 
 
 def check_text(value: str, what: str) -> None:
-    """Raises InvalidUser unless it is one short line. A description may also have line breaks and tabs."""
+    """Check that the text is one short line. A description may also have line breaks and tabs. Raises InvalidUser."""
     allowed = "\t\r\n" if what == "description" else ""
     if (
         not _encodable(value)
@@ -335,7 +335,7 @@ def check_text(value: str, what: str) -> None:
 
 
 def check_label(value: str, what: str) -> None:
-    """Raises InvalidUser unless a group, domain, tag or credential may be called so."""
+    """Check that a group, domain, tag or credential may be called so. Raises InvalidUser."""
     if not value.strip() or len(value) > _LABEL_CHARS_MAX or not value.isprintable():
         raise InvalidUser(f"the {what} must have 1 to {_LABEL_CHARS_MAX} printable characters")
 
@@ -354,7 +354,7 @@ def with_profile(record: UserRecord, **changes: Any) -> UserRecord:
 
 
 def check_stamp(record: UserRecord, stamp: bytes | None) -> None:
-    """Raises BadCredentials if the login that had this stamp has ended; None is no login.
+    """Check that the login with this stamp has not ended; None is no login. Raises BadCredentials.
 
     A request can be slow, or be accepted from a cache. It must leave nothing lasting in the record of a user who has a new
     password by now, or was created again. So call this inside the conditional write.
@@ -364,7 +364,10 @@ def check_stamp(record: UserRecord, stamp: bytes | None) -> None:
 
 
 def check_key_pair(access_key: str, secret_key: str, *, imported: bool = False) -> None:
-    """Raises InvalidUser. An `imported` key may have characters that version 0.2 does not accept."""
+    """Check the form of an access key and its secret.
+
+    Raises InvalidUser. An `imported` key may have characters that version 0.2 does not accept.
+    """
     if imported and not is_access_key(access_key):
         raise InvalidUser("an access key must be 3 to 120 ASCII characters, without spaces, commas or a leading slash")
     if not imported and not _ACCESS_KEY.fullmatch(access_key):
@@ -374,7 +377,7 @@ def check_key_pair(access_key: str, secret_key: str, *, imported: bool = False) 
 
 
 def check_password(password: str) -> None:
-    """Raises InvalidUser."""
+    """Check a password's length and encoding. Raises InvalidUser."""
     if not password or not _encodable(password) or len(password) > _TEXT_BYTES_MAX:
         raise InvalidUser(f"the password must have 1 to {_TEXT_BYTES_MAX} characters")
 

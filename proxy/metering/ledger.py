@@ -88,7 +88,10 @@ class Ledger:
         self._published = published
 
     async def _is_newer(self, name: bytes, traffic: Traffic) -> bool:
-        """After a power loss a file can be older than what was published from it."""
+        """Whether these counts are above the published ones.
+
+        After a power loss a file can be older than what was published from it.
+        """
         row = None if name in self._published else await self._table.get(name)
         return row is None or sum(msgpack.unpackb(row.payload)) < sum(traffic)
 
@@ -106,7 +109,10 @@ class Ledger:
         await self._table.put(_SAMPLED, b"%d" % hour)
 
     async def usage(self, hours: range) -> dict[str, AccountUsage]:
-        """By account. What this machine has counted is included at once, that of others once they have published it."""
+        """Return the usage in these hours by account.
+
+        What this machine has counted is included at once, that of others once they have published it.
+        """
         local = {
             _row_name(counts.hour, counts.id, account): traffic
             for counts in self._counters.all()

@@ -197,7 +197,7 @@ class _PartReader:
             yield body
 
     async def _get(self, number: int) -> SourceResponse | None:
-        """None for an empty part, which no range can name."""
+        """Request a part from the old server. Returns None for an empty part, which no range can name."""
         if not self._spans:
             with suppress(SourceUnavailable):
                 return await self._found.get(part=number)

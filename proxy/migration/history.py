@@ -50,7 +50,7 @@ class SourceRow:
 
     @property
     def new_id(self) -> str:
-        """Its version id here."""
+        """The id that the version has in this cluster."""
         return id_of(self.timestamp)
 
 
@@ -65,7 +65,7 @@ class SourcePage:
 
 
 def parse_page(document: bytes, *, versions: bool) -> SourcePage:
-    """Raises MalformedDocument."""
+    """Parse a page of the old server's listing. Raises MalformedDocument."""
     root = parse(document, "ListVersionsResult" if versions else "ListBucketResult")
     decode = unquote_plus if child_text(root, "EncodingType") == "url" else str
     try:

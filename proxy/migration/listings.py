@@ -129,7 +129,7 @@ class MergedListings:
         return missing
 
     async def undeleted(self, history: list[SourceRow]) -> list[SourceRow]:
-        """Those versions of one key that no client has deleted."""
+        """Return those versions of one key that no client has deleted."""
         if not history:
             return history
         containers, target = self._store.containers, ObjectName(*self._place, history[0].key.encode())

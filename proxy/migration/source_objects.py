@@ -52,7 +52,10 @@ class SourceObject:
     """Its class there."""
 
     async def get(self, *, span: tuple[int, int] | None = None, part: int = 0) -> SourceResponse:
-        """Its bytes: all, those from start to before stop, or a part. Raises SourceUnavailable, NoSuchObject."""
+        """Request the object's bytes: all, those from start to before stop, or a part.
+
+        Raises SourceUnavailable, NoSuchObject.
+        """
         headers = {"if-match": f'"{self.info.etag}"'}
         start, stop = span or (0, self.info.size_bytes)
         if stop - start != self.info.size_bytes:
@@ -65,7 +68,7 @@ class SourceObject:
         return response
 
     async def spans(self, count: int) -> list[tuple[int, int]]:
-        """Where its parts lie, for reading them as ranges. Raises SourceUnavailable, NoSuchObject."""
+        """Return the byte ranges of the object's parts. Raises SourceUnavailable, NoSuchObject."""
         name, told = self.target.name, []
         with suppress(SourceUnavailable, MalformedDocument):  # not every server has GetObjectAttributes
             answer = await self.client.request("GET", name, {**self.query, "attributes": ""}, ASK_FOR_PARTS)

@@ -52,7 +52,7 @@ class RequestRates:
 
 
 def _totals(snapshot: Mapping[str, Any]) -> tuple[float, ...]:
-    """Its time and its counts, without health checks and scrapes."""
+    """Return a snapshot's time and counts, without health checks and scrapes."""
     rows = [
         (count, count * (status >= 500), received, sent)
         for dialect, _, status, count, received, sent, *_ in snapshot["series"]

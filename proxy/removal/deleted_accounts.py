@@ -72,7 +72,7 @@ class DeletedAccount(NamedTuple):
 
     @property
     def deleted_us(self) -> int:
-        """When it was deleted. Microseconds since 1970."""
+        """The time of the deletion, in microseconds since 1970."""
         return microseconds(self.timestamp)
 
     def covers(self, items: Metadata | None) -> bool:

@@ -100,7 +100,8 @@ class AccessLogs:
             await self._flush()
 
     async def _flush(self) -> None:
-        self._full, self._new_bytes = trio.Event(), 0
+        self._full = trio.Event()
+        self._new_bytes = 0
         for name, lines in list(self._lines.items()):
             content = bytes(lines)
             try:

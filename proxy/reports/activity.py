@@ -98,7 +98,7 @@ class Activity:
             await self._store.events.publish(event, origin_of(request, self._settings.region))
 
     async def _owner(self, visit: Visit) -> str:
-        """As S3 finds a bucket: in the caller's account first."""
+        """Return the account of the request's bucket. Like S3, it looks in the caller's account first."""
         caller, bucket = visit.request.caller, visit.target.container
         if caller is not None and self._store.container_timestamp(caller.account, bucket):
             return caller.account

@@ -130,7 +130,7 @@ class BucketAccess:
         prefix: bytes | None = b"",
         version: str | None = None,
     ) -> ContainerSettings:
-        """Like `admit`, for an operation's action and its side permissions."""
+        """Authorize an operation's action and its side permissions, like `admit`."""
         needs = NEEDS[operation]
         settings = await self.admit(who, needs.action_for(version), bucket, key, prefix, version)
         if needs.also or needs.from_body:
@@ -141,7 +141,7 @@ class BucketAccess:
         return settings
 
     async def check_owner(self, expected: bytes | None, user: User, account: str) -> None:
-        """Raises AccessDenied unless a bucket of this account has the owner that a header expects (None: any).
+        """Check that a bucket of this account has the owner that a header expects (None: any). Raises AccessDenied.
 
         The owner is a project. Each of its users sees his own id as the owner's, so any of these ids is right, whoever asks.
         """
@@ -159,7 +159,7 @@ def _no_such_bucket(bucket: bytes) -> S3Error:
 
 
 async def check_segments(store: ObjectStore, call: Call, account: str, info: ObjectInfo) -> None:
-    """Raises AccessDenied unless the caller may read all that an object of `account` is made of."""
+    """Check that the caller may read all that an object of `account` is made of. Raises AccessDenied."""
     try:
         await check_parts(store, call.who, account, info)
     except (Refused, TooDeep) as error:

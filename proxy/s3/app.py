@@ -136,7 +136,8 @@ class S3App:
         self._upload_admission = UploadAdmission(store, registry, uploads)
         buckets = Buckets(store, registry, uploads, settings)
         self._cors = BucketCors(store, registry, identity)
-        self._with_cors, self._default_cors = store.containers.with_cors, store.default_cors
+        self._with_cors = store.containers.with_cors
+        self._default_cors = store.default_cors
         objects = Objects(store, int(settings.lifecycle_day_s * 1_000_000))
         slow = SlowAnswers(store, settings)
         copying = self._copying = Copying(store, registry, slow)

@@ -109,7 +109,7 @@ def _request(parameters: Mapping[str, str], marker: bytes, after: bytes, **more:
 
 
 def parse_list_v1(parameters: Mapping[str, str]) -> ListRequest:
-    """Raises InvalidArgument."""
+    """Parse the parameters of ListObjects. Raises InvalidArgument."""
     marker = text_parameter(parameters, "marker")
     return _request(parameters, marker, marker)
 
@@ -129,7 +129,7 @@ def parse_list_v2(parameters: Mapping[str, str]) -> ListRequest:
 
 
 def parse_list_versions(parameters: Mapping[str, str]) -> ListRequest:
-    """Raises InvalidArgument."""
+    """Parse the parameters of ListObjectVersions. Raises InvalidArgument."""
     marker = text_parameter(parameters, "key-marker")
     version_id_marker = parameters.get("version-id-marker", "")
     if version_id_marker and not marker:

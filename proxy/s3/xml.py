@@ -71,7 +71,7 @@ def document(name: str, content: str) -> bytes:
 
 
 def long_document(name: str, before: str, rows: list[bytes], behind: str) -> bytes:
-    """Like `document`, of content in many pieces: they are copied once."""
+    """Build a document like `document`, from content in many pieces. They are copied once."""
     beginning = f"{DECLARATION}<{name} {NAMESPACE}>{before}".encode()
     return b"".join([beginning, *rows, f"{behind}</{name}>".encode()])
 

@@ -54,7 +54,7 @@ def new_versions(changes: Mapping[bytes, Sequence[Change]]) -> Versions:
 
 
 def groups_of(versions: Versions) -> list[Versions]:
-    """As few groups as possible, of equal size; none for too few keys."""
+    """Split the versions into as few groups as possible, of equal size; into none if there are too few keys."""
     if len(versions) < KEYS_MIN:
         return []
     pairs, size = list(versions.items()), ceil(len(versions) / ceil(len(versions) / ENTRIES_MAX))
@@ -105,7 +105,10 @@ class Batches:
         return copies.keys()
 
     async def _read(self, key: bytes, version: int | None) -> tuple[Item, Entry] | None:
-        """None unless a majority has answered, and the version is a small, plain object that the target should get."""
+        """Read a version for a batch.
+
+        Returns None unless a majority has answered, and it is a small, plain object that the target should get.
+        """
         target = self._target
         if version is None:
             history = await read_history(target.store, self._ledger, target.name_of(key))

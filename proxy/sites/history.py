@@ -52,7 +52,7 @@ async def read_history(
 
 
 async def read_changed(store: ObjectStore, ledger: Ledger, target: ObjectName, changes: Sequence[Change]) -> History:
-    """Only the versions that were created or updated, for a target that sorts them into their places itself."""
+    """Read only the versions that were created or updated, for a target that sorts them into their places itself."""
     history = History()
     for version in sorted({change.version for change in changes if change.kind == ChangeKind.UPDATED}):
         if (copy := await ledger.copy_of(target.name, version)) is not None:

@@ -109,7 +109,10 @@ class KeySync:
             raise SiteError(obstacle)
 
     async def _is_listed(self, key: bytes, *, versions: bool) -> bool:
-        """For a page of one row MinIO looks the prefix up as a key, and so finds the other object."""
+        """Whether the target lists this key.
+
+        It asks for two rows. For a page of one, MinIO looks the prefix up as a key, and so finds the other object.
+        """
         try:
             async with aclosing(self._target.client.rows(key, versions=versions, page=2)) as rows:
                 row = await anext(rows, None)

@@ -204,7 +204,7 @@ class LinkRun:
                 await save(progress)
 
     async def check_target(self) -> None:
-        """Raises SiteError if it does not answer."""
+        """Probe the target again. Raises LinkChanged if it has changed, and SiteError if it does not answer."""
         if await retried(partial(probe, self._target.client, self._link.sync)) != self._target.state:
             raise LinkChanged
 
@@ -280,7 +280,7 @@ class LinkRun:
 
 
 async def _acquire(lock: trio.Lock | trio.CapacityLimiter) -> None:
-    """Without a turn of the event loop if it is free."""
+    """Acquire the lock, without a turn of the event loop if it is free."""
     try:
         lock.acquire_nowait()
     except trio.WouldBlock:

@@ -36,7 +36,7 @@ async def walk(
 
 
 async def walk_copies(link: Link, ledger: Ledger, target: Target) -> AsyncGenerator[tuple[bytes, Listed, list[Copy]]]:
-    """Like `walk`, without the source's listings, and with the ledger's rows."""
+    """Walk the keys like `walk`, but with the ledger's rows instead of the source's listings."""
     async with aclosing(_merge(link, [ledger.copies], target, b"")) as keys:
         async for key, rows, own in keys:
             yield key, {row.version_id: row for row in rows}, [copy_in(row) for row in own]

@@ -122,7 +122,9 @@ class PlainTarget(Target):
             await self._delete_current(key, copy.remote_etag, accept=(404,))
 
     async def _delete_current(self, key: bytes, etag: str, accept: Sequence[int] = ()) -> Reply:
-        """Under a condition, if there is a current object and the server has conditional deletions."""
+        """Delete a key's current object, on condition of its ETag if there is one and the server has conditional
+        deletions.
+        """
         if etag:
             reply = await self.client.request("DELETE", key, headers={"if-match": f'"{etag}"'}, accept=(*accept, 501))
             if reply.status != 501:

@@ -14,7 +14,7 @@ from ringstead_common.messages import short
 
 
 async def probe(client: RemoteClient, sync: Sync | None = None) -> TargetState:
-    """Raises SiteError, also if the target is not the one that a container sync expects."""
+    """Ask the target for its state. Raises SiteError, also if it is not the one that a container sync expects."""
     if sync is None:
         return await _ask(client, PROBE)
     state = await _ask(client, PROBE if sync.account == NO_ACCOUNT else f"{PROBE} {sync.key_digest or '-'}")
@@ -52,7 +52,7 @@ async def _ask(client: RemoteClient, question: str) -> TargetState:
 
 
 def check_pair(source: ContainerSettings, target: TargetState) -> None:
-    """Raises SiteError if the target could not keep what the source has."""
+    """Check that the target could keep what the source has. Raises SiteError."""
     if target.id == bucket_id(source.account, source.container, source.created):
         raise SiteError("the target is this same bucket; name another")
     if target.versioning == SUSPENDED or (source.versioning and not target.versioning):
@@ -78,7 +78,10 @@ async def create_target(client: RemoteClient, source: ContainerSettings) -> None
 
 
 async def check_keys(client: RemoteClient) -> None:
-    """Raises RemoteError unless this is an S3 server that knows the keys. They need not have the right to list buckets."""
+    """Check that this is an S3 server that knows the keys.
+
+    They need not have the right to list buckets. Raises RemoteError.
+    """
     try:
         field_of(await client.request("GET"), "ListAllMyBucketsResult", "Buckets")
     except RemoteError as error:

@@ -70,7 +70,7 @@ class Contents:
     links: Mapping[str, LinkEntry] = field(default_factory=dict)
 
     def remote(self, name: str) -> Remote:
-        """Raises SiteError."""
+        """Return the remote of this name. Raises SiteError."""
         if name not in self.remotes:
             raise SiteError(
                 f"there is no remote {short(name)!r}; an administrator adds one with `ringstead remote add`"
@@ -78,7 +78,7 @@ class Contents:
         return self.remotes[name]
 
     def with_remote(self, remote: Remote, projects: set[str]) -> Contents:
-        """With this remote, open to these projects."""
+        """Return the contents with this remote, open to these projects."""
         return replace(self, remotes={**self.remotes, remote.name: remote._replace(projects=tuple(sorted(projects)))})
 
     def pack(self) -> bytes:

@@ -47,7 +47,7 @@ class LinkStatus:
 
 
 async def status_of(store: ObjectStore, source: ContainerSettings, link: Link) -> LinkStatus:
-    """Raises StoreError."""
+    """Read a link's progress, backlog and failures. Raises StoreError."""
     ledger = Ledger(store.containers, link.id)
     # In this order: a key that fails is noted before it leaves the queue, or the comparison passes it.
     progress, first = await ledger.progress(), await ledger.queue.page(1)

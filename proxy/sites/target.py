@@ -83,7 +83,7 @@ class Target(ABC):
         return ""
 
     def expected(self, key: bytes, items: list[Item]) -> list[Item]:
-        """Those of a key's wanted versions that can be found there once they are copied."""
+        """Return those of a key's wanted versions that can be found at the target once they are copied."""
         return items
 
     def lists(self, copy: Copy, listed: Listed) -> bool:

@@ -78,7 +78,7 @@ def upload_headers(info: ObjectInfo) -> dict[str, str]:
 
 
 def stored_by(reply: Reply, etag: str = "") -> Stored:
-    """From the answer to a write or a HEAD."""
+    """Take the stored version and ETag from the answer to a write or a HEAD."""
     return Stored(reply.headers.get("x-amz-version-id") or NULL, (etag or reply.headers.get("etag", "")).strip('"'))
 
 

@@ -42,7 +42,7 @@ _RETRY_SHARE: Final = 0.1
 
 @dataclass(slots=True)
 class _Schedule:
-    """When this node next does something for a link, by the monotonic clock."""
+    """The times at which this node next does something for a link, by the monotonic clock."""
 
     polled_s: float = -math.inf
     retry_s: float = -math.inf
@@ -162,7 +162,10 @@ class SiteWork:
             raise tasks.error
 
     async def _confirm(self, active: ActiveLink, ledger: Ledger, target: Target) -> None:
-        """Raises LinkChanged. A new bandwidth limit takes effect without that."""
+        """Check that the link is unchanged and still led here.
+
+        Raises LinkChanged. A new bandwidth limit takes effect without that.
+        """
         now = await self._sites.active(active.entry)
         if now is None or not ledger.queue.is_led_here() or _essentials(now) != _essentials(active):
             raise LinkChanged

@@ -79,7 +79,7 @@ class BucketNames:
             await self.claim_if_used(bucket, account)
 
     async def claim_if_used(self, bucket: bytes, account: str) -> None:
-        """After a release that may have come too late: claim the name again if the account has such a bucket."""
+        """Claim the name again if the account has such a bucket. Call it after a release that may have come too late."""
         if await self._has_bucket(account, bucket):
             await self.claim(bucket, account)
 

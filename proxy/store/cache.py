@@ -122,7 +122,7 @@ class Cache(Generic[T]):
         return (cached[2],)
 
     def fresh_until_s(self, name: str, value: T | None = None) -> float:
-        """Until when the value is given without being read again; 0 if there is none, or it is no longer `value`."""
+        """Return until when the value is given without being read again; 0 if there is none, or it is no longer `value`."""
         cached = self._values.get(name)
         return 0.0 if cached is None or (value is not None and value is not cached[2]) else cached[0]
 

@@ -17,12 +17,12 @@ def has_format_3(cluster: Cluster) -> bool:
 
 
 def has_format_4(cluster: Cluster) -> bool:
-    """Like `has_format_3`, for data format 4, which release 0.3 does not know."""
+    """Whether the cluster has data format 4, which release 0.3 does not know. See `has_format_3`."""
     return _oldest_protocol(cluster) >= PROTOCOL_OF_BALLOTS
 
 
 def has_format_5(cluster: Cluster) -> bool:
-    """Like `has_format_3`, for data format 5, which release 0.4 does not know."""
+    """Whether the cluster has data format 5, which release 0.4 does not know. See `has_format_3`."""
     return _oldest_protocol(cluster) >= PROTOCOL_OF_FORMAT_5
 
 

@@ -38,7 +38,7 @@ DELETED_BY_CLIENT = "a client has deleted it"
 
 
 def whiteouts_container(container: bytes) -> bytes:
-    """Where a container's whiteouts are."""
+    """Return the internal container for a container's whiteouts."""
     return b"\x00whiteouts\x00" + container
 
 

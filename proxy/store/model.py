@@ -131,7 +131,7 @@ class ObjectInfo:
 
     @property
     def delete_marker(self) -> bool:
-        """It stands for a deletion: there are no data."""
+        """Whether this version stands for a deletion, and so has no data."""
         return self.content_type == MARKER_TYPE
 
     @property
@@ -141,13 +141,13 @@ class ObjectInfo:
 
     @property
     def changed_timestamp(self) -> int:
-        """When its metadata was replaced, not counting tags, ACLs and locks; 0: never."""
+        """The time when its metadata was replaced, not counting tags, ACLs and locks; 0: never."""
         changed = int(self.metadata.get(MODIFIED, self.meta_timestamp))
         return changed if changed > self.timestamp else 0
 
     @property
     def modified_timestamp(self) -> int:
-        """When data or metadata last changed; for an imported version, when the old server stored it."""
+        """The time when data or metadata last changed; for an imported version, when the old server stored it."""
         if IMPORTED in self.metadata:
             return int(self.metadata[IMPORTED])
         return self.timestamp if self.meta_timestamp <= self.timestamp else self.changed_timestamp or self.timestamp
@@ -276,7 +276,7 @@ class ContainerListing:
 
 
 class Provenance(NamedTuple):
-    """Where something that was replicated between sites comes from (proxy.store.replica_marks)."""
+    """The origin of something that was replicated between sites (proxy.store.replica_marks)."""
 
     timestamp: int
     """When it was written at its origin."""
@@ -342,7 +342,7 @@ NO_CONDITIONS = Conditions()
 
 
 class BodySource(Protocol):
-    """Where an object's bytes come from."""
+    """The source of an object's bytes."""
 
     @property
     def length(self) -> int | None:
@@ -453,7 +453,7 @@ class ContainerExists(StoreError):
 
 
 class ContainerNotEmpty(StoreError):
-    """Only empty containers are deleted."""
+    """The container still has objects, so it can't be deleted."""
 
 
 class PreconditionFailed(StoreError):

@@ -58,7 +58,7 @@ def unpack_provenance(text: str) -> Provenance | None:
 
 
 def data_provenance(info: ObjectInfo) -> Provenance:
-    """When and where a version was first written. The path is empty if that was here."""
+    """Return when and where a version was first written. The path is empty if that was here."""
     stored = unpack_provenance(info.metadata[REPLICA]) if REPLICA in info.metadata else None
     return Provenance(parse_id(info.version) or (stored or info).timestamp, stored.path if stored else ())
 

@@ -42,12 +42,12 @@ class PartName(NamedTuple):
 
 
 def uploads_container(bucket: bytes) -> bytes:
-    """Where a bucket's uploads in progress are."""
+    """Return the internal container for a bucket's uploads in progress."""
     return b"\x00uploads\x00" + bucket
 
 
 def parts_container(bucket: bytes) -> bytes:
-    """Where the parts are, of uploads in progress and of completed objects."""
+    """Return the internal container for the parts of uploads in progress and of completed objects."""
     return b"\x00parts\x00" + bucket
 
 
@@ -63,7 +63,7 @@ def upload_random_bytes() -> int:
 
 
 def initiated_us(upload_id: bytes) -> int:
-    """When the upload was begun, microseconds since 1970; 0 for an id that is none of ours."""
+    """Return when the upload was begun, in microseconds since 1970; 0 for an id that is none of ours."""
     try:
         return int(upload_id[:_TIME_DIGITS], 16)
     except ValueError:

@@ -25,7 +25,7 @@ _INVERTED: Final = bytes(range(255, -1, -1))
 
 
 def versions_container(container: bytes) -> bytes:
-    """Where a container's versions are."""
+    """Return the internal container for a container's versions."""
     return VERSIONS + container
 
 

@@ -148,7 +148,8 @@ class SwiftApp:
         self._service.perform = perform if audit is None else audited(audit, perform)
         self.sites = self._service.sites = Sites(store, identity.sealer(SEALING_PURPOSE))
         self._quoting_accounts = store.accounts.quoted_etags
-        self._with_cors, self._default_cors = store.containers.with_cors, store.default_cors
+        self._with_cors = store.containers.with_cors
+        self._default_cors = store.default_cors
         self._version = installed_version()
 
     async def handle(self, request: Request) -> Response:

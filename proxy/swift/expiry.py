@@ -21,7 +21,7 @@ _OFFSET_DIGITS_MAX: Final = 16
 
 
 def requested_delete_at(headers: Mapping[bytes, bytes], now_s: float) -> int:
-    """When a PUT or POST with one of the two headers lets its object expire. Raises SwiftError 400."""
+    """Return when a PUT or POST with one of the two headers lets its object expire. Raises SwiftError 400."""
     relative = b"x-delete-after" in headers
     header = "X-Delete-After" if relative else "X-Delete-At"
     try:

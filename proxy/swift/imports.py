@@ -89,7 +89,7 @@ def _conditions(call: Call) -> Conditions:
 
 
 async def _admit(service: Service, call: Call, conditions: Conditions) -> None:
-    """Raises SwiftError 400 and 409, Refused."""
+    """Check that an import may make this request. Raises SwiftError 400 and 409, Refused."""
     method, parameters, settings = call.request.method, call.parameters, call.settings
     if (
         not call.name
@@ -114,7 +114,7 @@ async def _admit(service: Service, call: Call, conditions: Conditions) -> None:
 
 
 async def _stored(service: Service, call: Call, conditions: Conditions) -> ObjectInfo | None:
-    """None where there is no such object. It is read first: if the answer describes a later state, a write fails."""
+    """Return the stored object, or None. It is read first: if the answer describes a later state, a write fails."""
     with suppress(NoSuchObject, NoSuchContainer):
         version = id_of(conditions.imported) if conditions.imported else NULL
         return await service.store.head_object(*_target(call), raw_manifest=True, version=version)

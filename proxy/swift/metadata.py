@@ -157,7 +157,7 @@ def check_merged(existing: Metadata, changes: Mapping[str, str], settings: Swift
 
 
 def check_limits(metadata: Metadata, settings: SwiftSettings) -> None:
-    """Raises SwiftError 400 where user metadata is more, or longer, than /info announces."""
+    """Refuse user metadata that is more, or longer, than /info announces. Raises SwiftError 400."""
     count = overall = 0
     for key, value in metadata.items():
         if not key.startswith(META):

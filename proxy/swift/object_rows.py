@@ -35,7 +35,7 @@ JSON_ONLY: Final = frozenset(("symlink_path", "symlink_etag", "symlink_bytes", "
 
 
 def json_page(page: ObjectPage) -> bytes:
-    """Raises CorruptEntry."""
+    """Encode a page of objects as a JSON listing. Raises CorruptEntry."""
     names = page.stored.names()
     if not (without(names, _ESCAPED) and all_utf8(names)):
         names = [_inside(name.decode("utf-8", "replace")) for name in names]
@@ -114,7 +114,7 @@ def _content_type(content_type: str, _: str) -> bytes:
 
 
 def _listed_type(content_type: str) -> str:
-    """As in Swift's listings, without spaces around parameters."""
+    """Return a content type as in Swift's listings, without spaces around parameters."""
     if ";" in content_type and '"' not in content_type:
         media, *parameters = content_type.split(";")
         content_type = ";".join((media, *map(str.strip, parameters)))

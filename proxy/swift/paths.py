@@ -57,7 +57,7 @@ def parse_path(path: bytes, settings: SwiftSettings, method: str = "PUT") -> Tar
 
 
 def check_lengths(container: bytes, name: bytes, settings: SwiftSettings) -> None:
-    """Raises SwiftError 400 for names that are too long."""
+    """Refuse names that are too long. Raises SwiftError 400."""
     if len(container) > settings.container_name_bytes_max:
         limit = settings.container_name_bytes_max
         raise SwiftError(400, f"Container name length of {len(container)} longer than {limit}")
@@ -66,7 +66,7 @@ def check_lengths(container: bytes, name: bytes, settings: SwiftSettings) -> Non
 
 
 def check_utf8(name: bytes) -> None:
-    """Raises SwiftError 412 for bytes that are no UTF-8, or hold NUL."""
+    """Refuse bytes that are no UTF-8, or hold NUL. Raises SwiftError 412."""
     try:
         name.decode()
     except UnicodeDecodeError:

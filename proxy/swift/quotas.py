@@ -57,7 +57,7 @@ def account_quota_changes(headers: Mapping[bytes, bytes]) -> dict[str, str]:
 
 
 def check_quota(changes: Metadata, items: tuple[str, str]) -> None:
-    """Raises SwiftError 400 for a limit that is no number."""
+    """Refuse a limit that is no number. Raises SwiftError 400."""
     for item in items:
         if not _is_limit(changes.get(item, "")):
             raise SwiftError(400, _INVALID.get(item, ""))

@@ -177,7 +177,7 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
 
 
 def _listed_policies(table: PolicyTable) -> list[dict[str, str | bool]]:
-    """As in Swift, only the default has the field `default`."""
+    """List the storage policies for /info. As in Swift, only the default has the field `default`."""
     listed: list[dict[str, str | bool]] = []
     for policy in (None, *table.policies):
         listed.append({"name": name_of(policy), "aliases": name_of(policy)})

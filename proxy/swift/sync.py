@@ -169,7 +169,10 @@ def _choices(remotes: Sequence[Remote]) -> str:
 
 
 def _value(headers: Mapping[bytes, bytes], name: bytes) -> str | None:
-    """None leaves the setting, and "" removes it. As in Swift, a value wins over X-Remove-…."""
+    """Return the requested value of a setting of container sync.
+
+    None leaves the setting, and "" removes it. As in Swift, a value wins over X-Remove-….
+    """
     header = b"x-container-sync-" + name
     if header not in headers:
         return "" if b"x-remove-container-sync-" + name in headers else None
@@ -199,7 +202,7 @@ async def _link_to(service: Service, call: Call, to: str, links: Sequence[Link])
 
 
 def _with_key(link: Link, digest: str) -> Link:
-    """As in Swift, nothing is copied while there is no key."""
+    """Return the link with this key's digest. As in Swift, nothing is copied while there is no key."""
     assert link.sync is not None
     switches = bool(digest) != bool(link.sync.key_digest)
     rules = tuple(replace(rule, enabled=bool(digest)) for rule in link.rules) if switches else link.rules

@@ -159,7 +159,7 @@ class Tables:
         )
 
     def _count_once(self, flags: Flags) -> Counts:
-        """By partition, how many of its devices under any ring have the flag."""
+        """Count, by partition, the devices under any ring that have the flag."""
         total = np.zeros(self._tables[0].shape[1], dtype=np.int64)
         for table, first_seen in zip(self._tables, self._first_seen, strict=True):
             total += (flags[table] & first_seen).sum(axis=0)
@@ -185,7 +185,7 @@ def _first_seen(tables: Sequence[NDArray[np.intp]]) -> list[Flags]:
 
 
 def _count(flags: Flags, table: NDArray[np.intp]) -> Counts:
-    """By partition, how many of its devices have the flag."""
+    """Count, by partition, the devices that have the flag."""
     count: Counts = flags[table].sum(axis=0, dtype=np.int64)
     return count
 

@@ -24,7 +24,7 @@ from ring.ring import Ring
 
 
 class Spread(NamedTuple):
-    """Where the fragments of some bodies are, by device id."""
+    """The ids of the devices that hold the fragments of some bodies."""
 
     layout: Layout
     holders: frozenset[int]

@@ -52,7 +52,7 @@ def room_of(ring: Ring, devices: Mapping[int, DeviceState]) -> Room | None:
 
 
 def layout_room(ring: Ring, devices: Mapping[int, DeviceState], layout: Layout) -> Room | None:
-    """Like `room_of`, for bodies of one layout; also None if the ring has too few devices for it."""
+    """Return the room for bodies of one layout, like `room_of`; also None if the ring has too few devices for it."""
     homes = home_ids(ring, layout)
     if homes.shape[1] < layout.width:
         return None

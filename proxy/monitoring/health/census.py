@@ -111,7 +111,7 @@ class CensusTaker:
         return census if census.finished else replace(await self.take(answering, sizes=sizes), finished=False)
 
     def _expected(self, answering: Collection[int]) -> set[int]:
-        """Those of these devices whose protocol has fragments, even if they have disconnected since."""
+        """Return those of these devices whose protocol has fragments, even if they have disconnected since."""
         return {
             number
             for number, replica in self._cluster.replicas.items()
@@ -176,7 +176,7 @@ class CensusTaker:
     def _with_absent(
         self, spreads: Sequence[tuple[int, Spread]], policies: Sequence[StoragePolicy], answered: Collection[int]
     ) -> frozenset[Spread]:
-        """With the devices that did not answer, and with the groups that lie on no others."""
+        """Add to the spreads the devices that did not answer, and the groups that lie on no others."""
         absent = frozenset(self._cluster.replicas.keys() - answered)
         if not absent or not answered:
             return frozenset(spread for _, spread in spreads)
@@ -200,7 +200,7 @@ class CensusTaker:
 
 
 async def _group_digests(replicas: Mapping[int, Replica]) -> tuple[dict[int, dict[int, int]], set[int]]:
-    """By group and device id, the digests that are not empty; and the devices that answer. Raises Unavailable."""
+    """Return the digests that are not empty, by group and device id, and the devices that answer. Raises Unavailable."""
     coarse = await _digests(replicas.values(), 0, 0, _FAMILY_BITS)
     found: dict[int, dict[int, int]] = {}
     for family in range(len(DEVICE_CLASSES) * WIDTH_MAX):
@@ -228,7 +228,10 @@ async def _digests(
 async def _list(
     replicas: Mapping[int, Replica], group: int, digests: Mapping[int, int], before: _Listed | None, thorough: bool
 ) -> _Listed:
-    """Raises Unavailable. A group that stays complete on the same devices is taken to keep its values of K."""
+    """Find out which fragments of a group the devices hold. Raises Unavailable.
+
+    A group that stays complete on the same devices is taken to keep its values of K.
+    """
     width = width_of(group)
     listed = _Listed(digests, len(digests) == width and not syndrome(digests, digests.keys(), width))
     if before is not None:

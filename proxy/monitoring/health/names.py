@@ -30,7 +30,9 @@ class Names:
         return f"z{device.zone}" if self._one_region else f"r{device.region}z{device.zone}"
 
     def domains(self, ids: Collection[int]) -> dict[str, list[int]]:
-        """These devices by the domains that can fail or be stopped as a whole: zones, or nodes where there is one zone."""
+        """Group these devices by the domains that can fail or be stopped as a whole: zones, or nodes where there is one
+        zone.
+        """
         for name in (self.zone, lambda device: device.node, self.device):
             found: dict[str, list[int]] = {}
             for device in self._devices:
@@ -41,7 +43,7 @@ class Names:
         return {name: numbers for name, numbers in kept.items() if numbers}
 
     def largest(self, ids: Collection[int]) -> dict[str, list[int]]:
-        """These devices, each under the largest domain of which all devices are among them."""
+        """Group these devices, each under the largest domain of which all devices are among them."""
         found: dict[str, list[int]] = {}
         for device in self._devices:
             if device.id in ids:

@@ -74,7 +74,7 @@ class RoomHistory:
         return sorted(found, key=lambda sample: sample.time_s)
 
     async def forecast(self, room: Room | None) -> Forecast | None:
-        """When this room will be used up; None if there are too few samples, or the store does not answer."""
+        """Predict when this room will be used up; None if there are too few samples, or the store does not answer."""
         if room is not None:
             with trio.move_on_after(READ_TIMEOUT_S):
                 try:

@@ -116,7 +116,9 @@ class HealthWatch:
         if conditions != self._census_of or now_s - self._census_s >= (2 * ASK_S if lacking else CENSUS_S):
             census = await self._taker.take(up_in(states))
             if census.finished:
-                self._census, self._census_of, self._census_s = census, conditions, now_s
+                self._census = census
+                self._census_of = conditions
+                self._census_s = now_s
             else:
                 self._census = replace(self._census, finished=False)
         return self._census

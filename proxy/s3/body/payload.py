@@ -162,7 +162,7 @@ def _announced_trailer(trailer: bytes) -> str:
 
 
 def _check_sdk_algorithm(headers: Mapping[bytes, bytes], algorithm: str) -> None:
-    """Raises `S3Error` where x-amz-sdk-checksum-algorithm contradicts the checksum that comes."""
+    """Refuse an x-amz-sdk-checksum-algorithm that contradicts the checksum that comes. Raises `S3Error`."""
     given = headers.get(b"x-amz-sdk-checksum-algorithm")
     if given is None:
         return
@@ -317,7 +317,8 @@ class Payload:
         if self._finished:
             return b""
         try:
-            data, self._last = self._last or await self._next(), b""
+            data = self._last or await self._next()
+            self._last = b""
             self._received += len(data)
             if not data or self._received == self.announced.length:
                 if self._decoder is not None or self._lane.busy:

@@ -45,7 +45,7 @@ class Configuration:
 
 
 def _only(node: Element, allowed: tuple[str, ...]) -> None:
-    """Raises NotImplemented for a child that is not among the allowed."""
+    """Refuse a child that is not among the allowed. Raises NotImplemented."""
     for child in node:
         name = local_name(child)
         if name not in allowed:

@@ -156,7 +156,10 @@ class BucketCors:
         return self._store.default_cors.rules if rules is None else rules
 
     async def _rules_in(self, account: str, bucket: bytes, *, fresh: bool) -> Rules | None:
-        """None: the account has no such container. While its devices are away, the rules as they were last seen."""
+        """Return a bucket's CORS rules; None if the account has no such container.
+
+        While its devices are away, they are the rules that were last seen.
+        """
         settings = None if fresh else self._store.cached_settings(account, bucket)
         if settings is None:
             try:
@@ -166,7 +169,7 @@ class BucketCors:
         return self._store.default_cors.rules_for(settings)
 
     async def _account_of_key(self, request: Request) -> str | None:
-        """Where the user who is said to have signed has his buckets. It only says which bucket is meant."""
+        """Return the account of the user who is said to have signed. It only says which bucket is meant."""
         access_key = claimed_access_key(request)
         if access_key is None:
             return None

@@ -298,7 +298,10 @@ class Expiration:
         return rule_id
 
     async def _awaits_replication(self, target: ObjectName, info: ObjectInfo) -> bool:
-        """As at AWS, no rule deletes what the other site still lacks. That holds during a pause too."""
+        """Whether the version has yet to be replicated.
+
+        As at AWS, no rule deletes what the other site still lacks. That holds during a pause too.
+        """
         store, place = self._store, target[:2]
         links = [link.resumed() for link in (store.cached_settings(*place) or await store.settings(*place)).links]
         return bool(links) and await replication_status(store.containers, links, target.name, info) in (PENDING, FAILED)

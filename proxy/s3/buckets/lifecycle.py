@@ -306,7 +306,7 @@ def _optional(node: Element, name: str, least: int, most: int) -> int | None:
 
 
 def _check_names(node: Element, allowed: tuple[str, ...]) -> None:
-    """Raises for a child that is not allowed, or there twice."""
+    """Refuse a child that is not allowed, or is there twice."""
     seen = set()
     for name in map(local_name, node):
         if name not in allowed:

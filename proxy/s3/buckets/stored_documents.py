@@ -36,7 +36,7 @@ async def save(store: ObjectStore, call: Call, item: str, configuration: Documen
 
 
 def check_upgraded(store: ObjectStore, feature: str) -> None:
-    """Raises InvalidRequest while a node may run release 0.2, which would ignore this part of a configuration."""
+    """Refuse a feature while a node may run release 0.2, which would ignore it. Raises InvalidRequest."""
     if not has_format_3(store.cluster):
         raise S3Error("InvalidRequest", f"{feature} can be set after `ringstead upgrade finish`.")
 

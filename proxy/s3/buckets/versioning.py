@@ -135,7 +135,7 @@ def read_versioning(root: Element) -> dict[str, str]:
 
 
 def check_devices(store: ObjectStore, feature: str = "Versions can be kept") -> None:
-    """Raises InvalidRequest while a device runs version 0.1.0, whose proxies would ignore the feature."""
+    """Refuse a feature while a device runs version 0.1.0, whose proxies would ignore it. Raises InvalidRequest."""
     for replica in store.cluster.replicas.values():
         if replica.client.connected and replica.client.version < ROUTES[GetNewest].since:
             raise S3Error(

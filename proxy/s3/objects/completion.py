@@ -190,7 +190,7 @@ class Completion:
         return info if key is None else unlocked(info, key)
 
     async def _make_sure(self, target: ObjectName, info: ObjectInfo) -> None:
-        """Before an earlier request's manifest is acknowledged: a majority must have it, and it must be listed."""
+        """Make sure that an earlier request's manifest is on a majority, and listed. Call it before acknowledging that."""
         stored = stored_name(target, info.version or NULL) or target
         found = await find_certainly(self._store.cluster, stored.key)
         if found.entry is None or found.entry.timestamp != info.timestamp or found.undecided:
@@ -297,7 +297,10 @@ def choose_parts(named: Sequence[NamedPart], attempts: Sequence[Part]) -> list[P
 
 
 def check_size(announced: bytes | None, size_bytes: int) -> None:
-    """Raises EntityTooLarge, or InvalidRequest where x-amz-mp-object-size says otherwise."""
+    """Check a completed upload's size.
+
+    Raises EntityTooLarge, or InvalidRequest where x-amz-mp-object-size says otherwise.
+    """
     if size_bytes > UPLOAD_SIZE_BYTES_MAX:
         raise S3Error(
             "EntityTooLarge",

@@ -107,7 +107,7 @@ class Copying:
         self._acls = Acls(store)
 
     async def admit(self, call: Call, decide: Callable[[Call], Awaitable[None]]) -> None:
-        """Raises as `decide`, unless the tags that the copy takes over satisfy it."""
+        """Authorize a copy with `decide`. If that refuses, the tags that the copy takes over may still satisfy it."""
         try:
             await decide(call)
         except S3Error as denied:
@@ -233,7 +233,7 @@ class Copying:
         return (await self._open_source(call, source))[:2]
 
     async def _open_source(self, call: Call, source: CopySource) -> tuple[str, OpenObject, bool]:
-        """Like `open_source`, and whether the source is a symbolic link. What is opened is then its target."""
+        """Open the source like `open_source`, and tell whether it is a symbolic link. What is opened is then its target."""
         action = NEEDS["GetObject"].action_for(source.version_id)
         settings = await self._access.admit(call.who, action, source.bucket, source.key, version=source.version_id)
         account = settings.account

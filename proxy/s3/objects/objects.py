@@ -327,7 +327,7 @@ def part_number_parameter(text: str) -> int:
 
 
 def check_version(call: Call) -> None:
-    """Raises InvalidArgument, or NoSuchVersion for what is the id of no version."""
+    """Check the request's version id. Raises InvalidArgument, or NoSuchVersion for what is the id of no version."""
     version_id = call.version
     if version_id == "":
         raise invalid_argument("versionId", "", "Version id cannot be the empty string")
@@ -344,7 +344,7 @@ def _honoured_range(call: Call, info: ObjectInfo) -> bytes | None:
 
 
 def check_length(call: Call) -> None:
-    """Raises MissingContentLength or EntityTooLarge before anything of the body is read."""
+    """Check the announced length before anything of the body is read. Raises MissingContentLength or EntityTooLarge."""
     length = call.body.length
     if not length:
         # To HTTP, a request with neither header has an empty body. Storing that would empty the object.

@@ -72,7 +72,7 @@ async def receive_batch(call: Call, handle: Handler, meter: Meter) -> Response:
 
 
 def _headers_of(entry: Entry, target: bytes, host: bytes, parser: HeadParser) -> dict[bytes, bytes] | None:
-    """None if the HTTP server would refuse this PUT, or if it is not that of a replica."""
+    """Parse an entry's headers. Returns None if the HTTP server would refuse this PUT, or if it is not that of a replica."""
     head = b"PUT %b HTTP/1.1\r\nhost: %b\r\n%b\r\n" % (target, host, entry.headers)
     if head.find(HEAD_END) != len(head) - len(HEAD_END):
         return None

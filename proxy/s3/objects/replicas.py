@@ -139,7 +139,10 @@ class Replicas:
         return Response(200, [*headers, (b"content-length", b"%d" % info.size_bytes)])
 
     async def _permit_refill(self, call: Call, question: str) -> Response:
-        """Only for who may write replicas, because the answer tells when a version was deleted."""
+        """Answer another site that asks whether it may send a version again.
+
+        Only who may write replicas can ask, because the answer tells when a version was deleted.
+        """
         await self._access.admit(call.who, Action.REPLICATE_OBJECT, call.bucket, call.key)
         version, _, kind = question.partition(" ")
         if not (written := parse_id(version)):

@@ -70,7 +70,7 @@ NOTHING: Final = Held(0, 0)
 
 
 class _State(NamedTuple):
-    """It changes with every upload and every part of a bucket."""
+    """A digest of a bucket's uploads. It changes with every upload and every part."""
 
     deleted_timestamp: int
     markers_digest: int
@@ -95,7 +95,7 @@ class _Seen:
 
 
 class _Sweep(NamedTuple):
-    """Where the search for a bucket's stray parts stands."""
+    """The progress of the search for a bucket's stray parts."""
 
     marker: bytes = b""
     complete: bool = True

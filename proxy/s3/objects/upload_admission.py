@@ -53,7 +53,7 @@ class UploadAdmission:
         self._uploads = uploads
 
     async def admit(self, call: Call, decide: Callable[[Call], Awaitable[None]]) -> None:
-        """Raises as `decide` does for the request with its upload's keys."""
+        """Authorize the request with `decide`, using the condition keys of its upload. Raises what `decide` raises."""
         try:
             await decide(call)
         except S3Error as error:

@@ -417,7 +417,7 @@ class UploadStore:
         return found
 
     async def settle_part(self, upload: Upload, part: bytes) -> bool:
-        """After a part was stored: whether its upload is still there, or was completed with it.
+        """Find out whether the upload of a newly stored part is still there, or was completed with it.
 
         If not, the part is deleted, now or later. Whoever holds the upload's claim may have listed its parts before this
         one came, so it is waited for.
@@ -503,12 +503,15 @@ def newest_attempts(parts: Iterable[Part]) -> list[Part]:
 
 
 def modified_us(part: Part) -> int:
-    """When the part was stored, microseconds since 1970."""
+    """Return when the part was stored, in microseconds since 1970."""
     return microseconds(part.timestamp)
 
 
 def _unchanged(marker: ObjectInfo) -> Conditions:
-    """Only this very write of the marker. Its etag is not enough: all unclaimed markers have the same."""
+    """Return conditions that match only this very write of the marker.
+
+    Its etag is not enough: all unclaimed markers have the same.
+    """
     return Conditions(if_match=(marker.etag,), if_state=(marker.timestamp, marker.meta_timestamp))
 
 

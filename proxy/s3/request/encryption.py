@@ -36,7 +36,7 @@ _READS: Final = frozenset(("GetObject", "HeadObject", "GetObjectAttributes"))
 def check_encryption(
     request: Request, operation: str, headers: Mapping[bytes, bytes], http_networks: Sequence[Network]
 ) -> None:
-    """Raises InvalidArgument for a customer's key that came unprotected, and for a read that asks for encryption."""
+    """Refuse a customer's key that came unprotected, and a read that asks for encryption. Raises InvalidArgument."""
     if (_CUSTOMER[1] in headers or COPY_SOURCE[1] in headers) and request.scheme != "https":
         host = host_of(request.client)
         if may_hide_client(request.headers) or not (host == UNIX or is_within(host, http_networks)):
@@ -102,7 +102,7 @@ def parse_key_id(text: str) -> str:
 
 
 def parse_flag(text: str) -> bool:
-    """Raises InvalidArgument."""
+    """Parse the value of BucketKeyEnabled. Raises InvalidArgument."""
     if text.lower() not in ("true", "false"):
         raise _invalid(_BUCKET_KEY, "BucketKeyEnabled must be true or false.")
     return text.lower() == "true"

@@ -62,7 +62,7 @@ USUAL = _KNOWN | frozenset(
 
 
 def check_known(headers: Mapping[bytes, bytes], operation: str = "") -> None:
-    """Raises NotImplemented for a header that asks for what this store does not do."""
+    """Refuse a header that asks for what this store does not do. Raises NotImplemented."""
     if USUAL.issuperset(headers):
         return
     for name, value in headers.items():

@@ -30,7 +30,7 @@ HOLD: Final = b"x-amz-object-lock-legal-hold"
 
 
 def check_lockable(settings: ContainerSettings) -> None:
-    """Raises InvalidRequest for a bucket whose versions can't be locked."""
+    """Refuse a bucket whose versions can't be locked. Raises InvalidRequest."""
     if settings.object_lock is None:
         raise S3Error("InvalidRequest", "Bucket is missing Object Lock Configuration")
 

@@ -42,7 +42,10 @@ _ADVICE: Final = {
 
 
 def check_header(name: bytes, headers: Mapping[bytes, bytes], operation: str) -> None:
-    """Raises NotImplemented if this one of `MINIO_HEADERS` asks for anything. An import or replica only copies metadata."""
+    """Refuse one of `MINIO_HEADERS` that asks for anything.
+
+    Raises NotImplemented. An import or replica only copies metadata.
+    """
     if headers[name].lower() == b"false" or (name, operation) in _HOLD_ANYWAY:
         return
     if not name.startswith(_SNOWBALL) or (
@@ -52,7 +55,7 @@ def check_header(name: bytes, headers: Mapping[bytes, bytes], operation: str) ->
 
 
 def check_parameter(name: str, operation: str) -> None:
-    """Raises NotImplemented for a parameter of a read that makes it another operation at MinIO."""
+    """Refuse a parameter of a read that makes it another operation at MinIO. Raises NotImplemented."""
     if name in _PARAMETERS and (name == "lambdaArn" or operation.startswith("List")):
         raise refusal(name)
 

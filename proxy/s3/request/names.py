@@ -100,7 +100,7 @@ def check_key(key: bytes) -> bytes:
 
 
 def check_new_bucket(name: bytes) -> None:
-    """Raises InvalidBucketName unless the name satisfies the rules for buckets that are created."""
+    """Check the name against the rules for new buckets. Raises InvalidBucketName."""
     text = name.decode("utf-8", "replace")
     if not _valid_new_bucket(text):
         raise S3Error("InvalidBucketName", fields=(("BucketName", text),))

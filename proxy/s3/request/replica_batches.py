@@ -53,7 +53,7 @@ def pack(items: Sequence[Entry] | Sequence[Result]) -> bytes:
 
 
 def unpack_entries(body: bytes) -> list[Entry]:
-    """Raises InvalidRequest."""
+    """Decode the objects of a batch. Raises InvalidRequest."""
     entries = [Entry(*fields) for fields in _unpack(body, [bytes, bytes, bytes])]
     keys = {entry.key for entry in entries if entry.key}
     if not entries or len(keys) != len(entries):

@@ -70,7 +70,7 @@ class ReplicaWrite(NamedTuple):
     @staticmethod
     @lru_cache(maxsize=1)  # a write asks twice
     def parse(value: bytes) -> ReplicaWrite:
-        """Raises InvalidArgument."""
+        """Parse the header that marks a write as a replica from another site. Raises InvalidArgument."""
         text = value.decode("latin-1")
         first, *rest = text.split(" ", 3)
         verb, at, permit = first.partition("@")

@@ -285,7 +285,7 @@ def _subresource(table: Mapping[str, str], named: frozenset[str]) -> str | None:
 
 
 def _check_parameters(method: str, operation: str, parameters: Mapping[str, str], signed: bool) -> None:
-    """Raises NotImplemented for a parameter that makes this another operation than the one that was chosen."""
+    """Refuse a parameter that makes this another operation than the one that was chosen. Raises NotImplemented."""
     if method in _READS:
         if _NOT_BUCKETS in parameters:
             raise unknown_parameter(_NOT_BUCKETS)

@@ -77,7 +77,7 @@ def pack_tags(tags: Tags) -> str:
 
 
 def pack_bucket_tags(tags: Tags) -> str:
-    """Like `pack_tags`, for a bucket, which may have so many that they do not fit. Raises BadRequest."""
+    """Encode a bucket's tags like `pack_tags`. Raises BadRequest if they are so many that they do not fit."""
     packed = pack_tags(tags)
     if len(packed.encode()) > BUCKET_TAGS_BYTES_MAX:
         raise S3Error(

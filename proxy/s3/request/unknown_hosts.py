@@ -53,14 +53,14 @@ class UnknownHosts:
         self._suffixes = settings.host_suffixes
 
     async def check(self, call: Call) -> None:
-        """Raises InvalidRequest if the host's name begins with that of a bucket."""
+        """Refuse a request to an unknown host whose name begins with that of a bucket. Raises InvalidRequest."""
         host = call.headers.get(b"host")
         for bucket in possible_buckets(host, self._suffixes):
             if await self._account_of(call, bucket) is not None:
                 raise _unknown_host(host or b"", bucket)
 
     async def check_change(self, call: Call) -> None:
-        """Raises InvalidRequest if CreateBucket or DeleteBucket seems to be about an object in such a bucket."""
+        """Refuse a CreateBucket or DeleteBucket that seems to be about an object in such a bucket. Raises InvalidRequest."""
         host = call.headers.get(b"host")
         for bucket in possible_buckets(host, self._suffixes):
             if call.operation == "CreateBucket" and _is_about_object(call.headers):

@@ -76,7 +76,10 @@ def lasting_holders(cluster: Cluster, fragments: Iterable[Fragment]) -> list[Dev
 async def ask_each(
     replicas: Iterable[Replica], question: Operation | GetRings, expected: Collection[Status] = (Status.FOUND,)
 ) -> dict[int, Answer]:
-    """By device id, the answers with an expected status. The devices' processes are asked, even for local disks."""
+    """Ask each device, and return the answers with an expected status by device id.
+
+    The devices' processes are asked, even for local disks.
+    """
     asked = list(replicas)
     answers: dict[int, Answer] = {}
     complete = trio.Event()

@@ -60,7 +60,10 @@ class Freeing:
     async def free_if_unused(
         self, fragments: Sequence[Fragment], *, released: bool = False, postpone: bool = False
     ) -> Outcome:
-        """Like `free`, for the body of these listed fragments. With `postpone` an unused body stays, as a young one does."""
+        """Free the body of these listed fragments, like `free`.
+
+        With `postpone` an unused body stays, as a young one does.
+        """
         use = await use_of(self._cluster, fragments[0])
         if use in (Use.NAMED, Use.UNKNOWN):
             return "named" if use is Use.NAMED else "unknown"

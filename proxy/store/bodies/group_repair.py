@@ -47,7 +47,7 @@ class RepairMeter(Meter, Protocol):
         """Wait for repair's turn. False: change nothing more, because of a pause or other devices or rings."""
 
     def note_repair(self, group: int, rebuilt_count: int, moved_count: int, fragment_bytes: int) -> None:
-        """So many fragments of a body were written."""
+        """Count the fragments of a body that were rebuilt or moved."""
 
 
 class Comparison(NamedTuple):
@@ -89,7 +89,8 @@ class GroupRepair:
     def __init__(
         self, cluster: Cluster, freeing: Freeing, *, settle_s: float, delay_s: float, critical_delay_s: float
     ) -> None:
-        self._cluster, self._freeing = cluster, freeing
+        self._cluster = cluster
+        self._freeing = freeing
         self._surveyor = Surveyor(cluster)
         self._places = trio.Semaphore(BODIES_AT_ONCE)
         self._transfers = trio.Semaphore(TRANSFERS_AT_ONCE)

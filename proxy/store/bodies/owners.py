@@ -110,7 +110,10 @@ async def _entries(cluster: Cluster, replicas: Sequence[Replica], fragment: Frag
 async def _check_unlocked(
     cluster: Cluster, replicas: Sequence[Replica], fragment: Fragment, unlocked: frozenset[Status]
 ) -> None:
-    """Raises Unavailable while a device holds the lock of the body's writer. A lock without a lease holds nobody up."""
+    """Check that no device holds the lock of the body's writer.
+
+    Raises Unavailable. It asks with a lock without a lease, which holds nobody up.
+    """
     probe = LockObject(cluster.place(fragment.record_key).hash, fragment.record_key, timestamp=1, lease_ms=0)
     for _, answer in await ask_all(replicas, probe, unlocked | {Status.LOCKED}):
         if isinstance(answer, Locked) and answer.status == Status.LOCKED and answer.timestamp == fragment.timestamp:

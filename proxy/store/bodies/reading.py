@@ -73,7 +73,10 @@ class BodyStream:
             offset = 0
 
     def _is_first_read(self) -> bool:
-        """Only then is part of a unit asked for: later reads go on with transfers of whole units."""
+        """Whether nothing was read yet.
+
+        Only then is part of a unit asked for: later reads go on with transfers of whole units.
+        """
         return not self._units.read_bytes
 
     async def aclose(self) -> None:
@@ -88,8 +91,10 @@ class StoredStream:
     __slots__ = ("_cluster", "_position", "_source", "_stop", "_version")
 
     def __init__(self, cluster: Cluster, version: Version, start: int, stop: int) -> None:
-        self._cluster, self._version = cluster, version
-        self._position, self._stop = start, stop
+        self._cluster = cluster
+        self._version = version
+        self._position = start
+        self._stop = stop
         self._source = self._open()
 
     def _open(self) -> BodyStream | VersionStream:

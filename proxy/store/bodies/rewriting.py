@@ -111,7 +111,10 @@ async def replace_fragment(cluster: Cluster, device: int, hash_: bytes, meter: M
 async def _sent(
     cluster: Cluster, sources: Sequence[Fragment], targets: Mapping[int, Replica], meter: Meter
 ) -> AsyncIterator[dict[int, BulkWrite]]:
-    """By index, transfers that hold a whole fragment and wait for their commit. Raises Unavailable if there is none."""
+    """Send the fragments, and yield by index the transfers that wait for their commit.
+
+    Raises Unavailable if there is none.
+    """
     writes: dict[int, BulkWrite] = {}
 
     async def send(number: int, unit: Buffer) -> None:

@@ -73,7 +73,7 @@ class Surveyor:
         """By family: the count of ring changes, and each device's digest, when it was last found in order."""
 
     async def family_digests(self) -> dict[int, list[int]]:
-        """By answering device, its digest of each family."""
+        """Return each answering device's digest of each family."""
         asked = [replica for replica in self._cluster.replicas.values() if stores_fragments(replica)]
         return await _digests(asked, 0, 0, _FAMILY_BITS)
 

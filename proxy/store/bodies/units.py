@@ -41,18 +41,23 @@ class _FragmentReader:
     """One copy of one fragment, opened when it is first read."""
 
     def __init__(self, replica: Replica, hash_: bytes, key: bytes) -> None:
-        self._replica, self._hash, self._key = replica, hash_, key
+        self._replica = replica
+        self._hash = hash_
+        self._key = key
         self._local: ObjectReader | None = None
         self._bulk: BulkRead | None = None
         self._position = self._bulk_stop = 0
-        self._ahead, self._ahead_start = memoryview(b""), 0
+        self._ahead = memoryview(b"")
+        self._ahead_start = 0
         """What was read from the disk before it was asked for."""
         self._tried_locally = False
         self.missing = False
         """The device has said that it has no such fragment."""
 
     def open_later(self) -> Callable[[], None] | None:
-        """If the fragment is on a local device: a function that opens it past the page cache, for a thread."""
+        """Return a function, for a thread, that opens the fragment past the page cache; None unless it is on a local
+        device.
+        """
         reader = self._replica.reader
         opening = None if reader is None else reader.open_later(self._hash, self._key)
         if opening is None:
@@ -88,7 +93,9 @@ class _FragmentReader:
             return None
 
     def _take_ahead(self, start: int, stop: int) -> Buffer:
-        unit, self._ahead, self._ahead_start = self._ahead[: stop - start], self._ahead[stop - start :], stop
+        unit = self._ahead[: stop - start]
+        self._ahead = self._ahead[stop - start :]
+        self._ahead_start = stop
         return unit
 
     async def _read_far(self, start: int, stop: int, until: int) -> Buffer | None:
@@ -98,7 +105,9 @@ class _FragmentReader:
             if not isinstance(opened, BulkRead):
                 self.missing = opened is Status.MISSING
                 return None
-            self._bulk, self._position, self._bulk_stop = opened, start, until
+            self._bulk = opened
+            self._position = start
+            self._bulk_stop = until
         pieces = []
         while self._position < stop and (piece := await self._bulk.read()):
             pieces.append(piece)
@@ -108,7 +117,10 @@ class _FragmentReader:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     async def aclose(self) -> None:
-        local, bulk, self._local, self._bulk = self._local, self._bulk, None, None
+        local = self._local
+        bulk = self._bulk
+        self._local = None
+        self._bulk = None
         if local is not None:
             local.close()
         if bulk is not None:
@@ -139,7 +151,9 @@ class UnitReader:
         *,
         search: bool = True,
     ) -> None:
-        self._cluster, self._body, self._layout = cluster, body, body.layout
+        self._cluster = cluster
+        self._body = body
+        self._layout = body.layout
         self._may_search = search
         self._key = fragment_key(record_key)
         self._copies: dict[int, list[_FragmentReader]] = {}
@@ -166,7 +180,7 @@ class UnitReader:
                 self._copies.setdefault(index, []).append(reader)
 
     async def load(self, wanted: Sequence[int]) -> None:
-        """For repair, before the first `read`: open local sources in a thread, and leave the page cache to clients."""
+        """Open local sources in a thread, and leave the page cache to clients. Repair calls it before the first `read`."""
         loads = [load for index in self._choose(wanted, {}) if (load := self._copies[index][0].open_later())]
         if loads:
             await trio.to_thread.run_sync(lambda: [load() for load in loads])

@@ -50,7 +50,7 @@ class FragmentUpload(Sender):
 
     @property
     def body(self) -> Body:
-        """With the bytes that were sent so far."""
+        """The body, with the size of what was sent so far."""
         return Body(self._id, self._striper.size_bytes)
 
     async def open(self) -> bool:
@@ -82,7 +82,10 @@ class FragmentUpload(Sender):
         return False
 
     async def _open_all(self, wanted: dict[int, Replica], *, queue: bool = False) -> None:
-        """With `queue`, no device is a straggler until K are open: when all are busy, replicas would wait just as long."""
+        """Open a transfer to each wanted device.
+
+        With `queue`, no device is a straggler until K are open: when all are busy, replicas would wait just as long.
+        """
 
         def limit(scope: trio.CancelScope) -> None:
             if not queue or len(self._targets) >= self.policy.layout.data_count:

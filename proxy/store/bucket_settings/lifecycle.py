@@ -45,7 +45,7 @@ Tags = frozenset[tuple[str, str]]
 
 
 class Transition(NamedTuple):
-    """When objects or noncurrent versions get a storage class (lifecycle_transitions). Stored by position."""
+    """The age at which objects or noncurrent versions get a storage class (lifecycle_transitions). Stored by position."""
 
     storage_class: str
     days: int = 0
@@ -119,7 +119,7 @@ class Candidate(NamedTuple):
 
 
 class Ending(NamedTuple):
-    """When an object ends, and by which rule."""
+    """The time at which an object ends, and the rule that says so."""
 
     at_us: int
     rule: Rule

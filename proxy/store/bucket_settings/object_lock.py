@@ -48,7 +48,7 @@ _YEAR_DAYS: Final = 365
 
 
 class Retention(NamedTuple):
-    """Until when a version stays."""
+    """The mode of a version's lock, and the time until which it stays."""
 
     mode: str
     until_us: int
@@ -115,7 +115,7 @@ def pack_retention(retention: Retention) -> str:
 
 
 def retention_of(metadata: Metadata) -> Retention | None:
-    """Until when a version stays, or stayed; None where nobody said."""
+    """Return a version's retention, also one that is over; None if it has none."""
     text = metadata.get(RETENTION)
     if not text:
         return None
@@ -124,7 +124,10 @@ def retention_of(metadata: Metadata) -> Retention | None:
 
 
 def check_deletion(metadata: Metadata, now_us: int, *, bypass: bool) -> None:
-    """Raises ObjectLocked for a version that has to stay. `bypass`: somebody who may get around GOVERNANCE asks."""
+    """Refuse to delete a version that has to stay.
+
+    Raises ObjectLocked. `bypass`: somebody who may get around GOVERNANCE asks.
+    """
     if metadata.get(LEGAL_HOLD) == ON:
         raise ObjectLocked("the version is under a legal hold")
     retention = retention_of(metadata)
@@ -133,7 +136,7 @@ def check_deletion(metadata: Metadata, now_us: int, *, bypass: bool) -> None:
 
 
 def check_retention(metadata: Metadata, new: Retention | None, now_us: int, *, bypass: bool) -> None:
-    """Raises ObjectLocked where a version may not get that retention in place of its present one."""
+    """Check that a version may get that retention in place of its present one. Raises ObjectLocked."""
     old = retention_of(metadata)
     if old is None or old.until_us <= now_us or (bypass and old.mode == GOVERNANCE):
         return

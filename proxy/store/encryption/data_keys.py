@@ -37,7 +37,9 @@ class DataKey:
 
     def __init__(self, secret: bytes, secret_id: bytes, salt: bytes, encryption: Encryption) -> None:
         keys = HKDF(SHA256(), 112, salt, b"ringstead object 1\x00" + encryption.context.encode()).derive(secret)
-        self._data, self._checksums, self._etag = keys[:32], keys[32:64], keys[64:96]
+        self._data = keys[:32]
+        self._checksums = keys[32:64]
+        self._etag = keys[64:96]
         self._of_customer = encryption.mode is Mode.CUSTOMER
         stored = replace(encryption, customer_key=None) if self._of_customer else encryption
         self.envelope = Envelope(stored, secret_id, salt, keys[96:])

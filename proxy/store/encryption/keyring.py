@@ -75,7 +75,7 @@ class Keyring:
             raise EncryptionRefused(f"a cluster has at most {KEYS_MAX} keys, with {SECRETS_MAX} versions in all")
 
     def key(self, name: str) -> Key:
-        """Raises KeyNotFound."""
+        """Return the key of this name. Raises KeyNotFound."""
         if name not in self.keys:
             raise KeyNotFound(name)
         return self.keys[name]
@@ -98,7 +98,7 @@ class Keyring:
         return secret
 
     def with_secrets(self, secrets: Sequence[Secret]) -> Keyring:
-        """With more secrets, which nothing uses yet."""
+        """Return the keyring with more secrets, which nothing uses yet."""
         return replace(self, secrets={**self.secrets, **{secret.id: secret for secret in secrets}})
 
     def with_keys(self, *keys: Key) -> Keyring:
@@ -106,12 +106,12 @@ class Keyring:
         return replace(self, keys={**self.keys, **{key.name: key for key in keys}})
 
     def rotated(self, secrets: Sequence[Secret]) -> Keyring:
-        """With these secrets as the current ones of their keys. Raises KeyNotFound."""
+        """Return the keyring with these secrets as the current ones of their keys. Raises KeyNotFound."""
         return self.with_keys(*(replace(self.key(secret.key_name), secret_id=secret.id) for secret in secrets))
 
 
 def check_name(name: str) -> None:
-    """Raises EncryptionRefused unless a new key may be called so."""
+    """Check that a new key may be called so. Raises EncryptionRefused."""
     if name == S3_KEY:
         raise EncryptionRefused(f"{S3_KEY} is the cluster's own key; choose another name")
     if not _NAME.fullmatch(name):

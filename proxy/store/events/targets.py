@@ -79,7 +79,7 @@ class Targets:
             await self._write(name, b"")
 
     async def rows(self) -> list[Row]:
-        """As they are stored, by a majority."""
+        """Read the targets' rows from a majority. Raises Unconfirmed."""
         rows: list[Row] = []
         while True:
             query = ListQuery(marker=rows[-1].name if rows else b"")

@@ -208,7 +208,7 @@ class Containers:
         await self._put_account_row(account, row.name, timestamp, deleted=True, only_if_new=False)
 
     async def _until_empty(self, account: str, container: bytes) -> None:
-        """Until every replica at hand says that the container is empty. Raises ContainerNotEmpty if it is not, Unavailable.
+        """Wait until every replica at hand says that the container is empty. Raises ContainerNotEmpty, Unavailable.
 
         A minority's word is not enough: what was acknowledged may be in the rows of the others, and the deleter would be
         told that it is gone, until replication undoes the deletion.
@@ -261,7 +261,9 @@ class Containers:
         return cached[1]
 
     def lease(self, account: str, container: bytes) -> tuple[float, int]:
-        """For `has_lapsed`: until when `cached_settings` gives what it gives now, and the number of recalls so far."""
+        """Return what `has_lapsed` needs: until when `cached_settings` gives what it gives now, and the number of recalls
+        so far.
+        """
         cached = self._cache.get((account, container))
         return -math.inf if cached is None else cached[0] + CACHE_S, self.cluster.cached_settings.recall_count
 
@@ -315,7 +317,7 @@ class Containers:
             raise Unavailable("the container's versioning was changed during this request; retry")
 
     async def check_no_object_lock(self, target: ObjectName) -> None:
-        """Like `check_replaceable`, for a version that is deleted without taking its lock."""
+        """Check, like `check_replaceable`, for a version that is deleted without taking its lock."""
         account, container, _ = own_name(target)
         if (await self._confirmed(account, container)).object_lock is not None:
             raise Unavailable("the container's object lock was enabled during this request; retry")
@@ -457,7 +459,10 @@ class Containers:
         *,
         deleted: bool = False,
     ) -> WriteResult:
-        """Like `put_row`; `replaced_timestamp` of the result is later than `timestamp` where a later row stands already."""
+        """Write a row like `put_row`.
+
+        `replaced_timestamp` of the result is later than `timestamp` where a later row stands already.
+        """
         cluster = self.cluster
         account, container, _ = target
         placement, row = self._row(target, timestamp, sub_timestamp, size_bytes, payload, deleted)

@@ -60,12 +60,12 @@ class QueuedExpiry(NamedTuple):
 
     @property
     def queued_us(self) -> int:
-        """When it was put in the queue. Microseconds since 1970."""
+        """The time when it was put in the queue, in microseconds since 1970."""
         return microseconds(self.timestamp)
 
 
 def delete_at_of(metadata: Metadata) -> int | None:
-    """When an object with this metadata is to be deleted, in seconds since 1970; None if it stays."""
+    """Return when an object with this metadata is to be deleted, in seconds since 1970; None if it stays."""
     value = metadata.get(DELETE_AT)
     if value is None or not value.isascii() or not value.isdecimal():
         return None
@@ -151,7 +151,10 @@ def rank_of(store: OfCluster, key: bytes) -> int | None:
 
 
 def lead_of(store: OfCluster, key: bytes) -> int | None:
-    """Like `rank_of`, for the first that can be reached at all: one machine has it, as far as all see the same devices."""
+    """Return this machine's rank like `rank_of`, but only if it has the first primary that can be reached at all.
+
+    So one machine has the lead, as far as all see the same devices.
+    """
     for place, replica in enumerate(store.cluster.place(key).primaries):
         if replica.reader is not None:
             return place

@@ -79,7 +79,7 @@ class LateRows:
         self._written = self._left = 0
 
     def statistics(self) -> LateRowsStatistics:
-        """As of now. To be called inside trio."""
+        """Return the present statistics. Call it inside trio."""
         now_s = trio.current_time()
         oldest_s = max((now_s - late.since_s for late in self._late.values()), default=0.0)
         return LateRowsStatistics(len(self._late), oldest_s, self._written, self._left)
@@ -115,7 +115,7 @@ class LateRows:
         *,
         deleted: bool = False,
     ) -> WriteResult:
-        """Like `write`, with all that the devices said."""
+        """Write a row like `write`, and return all that the devices said."""
         row = timestamp, changed, size_bytes, payload
         try:
             try:
@@ -143,7 +143,7 @@ class LateRows:
         *,
         second_deleted: bool = False,
     ) -> tuple[WriteResult, WriteResult]:
-        """Like `write_row`, for two listings (see `Containers.write_two_rows`): a version's row and that of its object."""
+        """Write a version's row and that of its object, like `write_row`. See `Containers.write_two_rows`."""
         row = timestamp, second_timestamp, size_bytes, payload
         with trio.CancelScope(shield=True):
             try:
@@ -156,7 +156,10 @@ class LateRows:
         raise AssertionError("shielded")
 
     async def write_batched(self, account: str, rows: Mapping[bytes, Row], contested: bytes = b"") -> bool:
-        """For writes that come in numbers: see `RowBatches.write`. After False, one of the methods above must follow."""
+        """Write rows in a batch with those of other requests; see `RowBatches.write`.
+
+        After False, one of the methods above must follow.
+        """
         try:
             return await self._batches.write(account, rows, contested)
         except trio.Cancelled:  # those methods see to a cancelled write, and the next checkpoint raises again
@@ -199,7 +202,8 @@ class LateRows:
         except (StoreError, CorruptEntry):
             done = False
         if done and late.added_again:
-            late.attempts, late.due_s = 0, trio.current_time() + RETRY_FIRST_S
+            late.attempts = 0
+            late.due_s = trio.current_time() + RETRY_FIRST_S
         elif done:
             self._written += 1
             del self._late[key]

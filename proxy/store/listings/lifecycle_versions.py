@@ -39,7 +39,7 @@ class DueVersion(NamedTuple):
 
 
 def complete_names(items: Sequence[ListedVersion], *, truncated: bool) -> Sequence[ListedVersion]:
-    """Without the last name, if more of it may follow; the whole page where it has no other name."""
+    """Leave out the last name, if more of it may follow. Returns the whole page where it has no other name."""
     if not truncated or items[0].name == items[-1].name:
         return items
     last = items[-1].name
@@ -68,7 +68,7 @@ def due_versions(
     day_us: int = DAY_US,
     behind_us: int = 0,
 ) -> list[DueVersion]:
-    """Those that ended by `until_us`.
+    """Return the versions that ended by `until_us`.
 
     `behind`: name and id that the page before this one ended with, if more versions of that name could follow. `open_end`:
     more of the last name may follow now. `behind_us`: the time that the row of `behind` shows, which for a rule's delete
@@ -97,7 +97,7 @@ def lines_needed(rules: Iterable[Rule]) -> int:
 def still_due(
     rules: Iterable[Rule], due: DueVersion, candidate: Candidate, newest: Sequence[ListedVersion], day_us: int = DAY_US
 ) -> Ending | None:
-    """When a version ends, given what it is now, with its tags, and the first `lines_needed` versions of its name."""
+    """Return when a version ends, given what it is now, with its tags, and the first `lines_needed` versions of its name."""
     index = next((index for index, line in enumerate(newest) if line.version == due.version), len(newest))
     if index == 0:
         return marker_ending(rules, candidate, day_us) if len(newest) == 1 and newest[0].delete_marker else None

@@ -99,7 +99,10 @@ class RowBatches:
         return True
 
     async def _send(self, place: tuple[str, bytes], batch: _Batch) -> None:
-        """In a task of its own, so that a client that leaves fails no other."""
+        """Write a batch's rows, and wake its waiters.
+
+        It has a task of its own, so that a client that leaves fails no other.
+        """
         if self._open.get(place) is batch:
             del self._open[place]
         try:

@@ -110,8 +110,10 @@ class _Rows:
             except NoSuchContainer:
                 self._more = False
                 return None
-            self._items, self._at = list(page.items), 0
-            self._more, self._marker = page.truncated, page.next_marker
+            self._items = list(page.items)
+            self._at = 0
+            self._more = page.truncated
+            self._marker = page.next_marker
         return self._items[self._at]
 
     def skip(self) -> None:
@@ -231,7 +233,7 @@ def _name(item: Item) -> bytes:
 
 
 def _time(item: Item) -> int:
-    """When a version was written. Its row's timestamp also moves with new metadata."""
+    """Return when a version was written. Its row's timestamp also moves with new metadata."""
     return (split_row(item.name)[1] or item.timestamp) if isinstance(item, ListedObject) else 0
 
 

@@ -94,5 +94,6 @@ def _library() -> ctypes.CDLL:
         library = ctypes.CDLL(path)
     except OSError as error:
         raise OSError(f"{_MISSING} ({error})") from error
-    library.gf_mul.argtypes, library.gf_mul.restype = (ctypes.c_ubyte, ctypes.c_ubyte), ctypes.c_ubyte
+    library.gf_mul.argtypes = (ctypes.c_ubyte, ctypes.c_ubyte)
+    library.gf_mul.restype = ctypes.c_ubyte
     return library

@@ -130,7 +130,7 @@ def _is_stranded(groups: Groups, group: int, copies: Collection[Copy]) -> bool:
 
 
 def _match(copies: Collection[Copy], targets: Sequence[int], position: Mapping[int, int]) -> dict[int, int]:
-    """By index, the target that keeps it: a maximum bipartite matching, by augmenting paths."""
+    """Choose, by index, the target that keeps it: a maximum bipartite matching, by augmenting paths."""
     held: dict[int, list[int]] = {}
     for copy in sorted(copies, key=lambda copy: (copy.number != position.get(copy.device), copy.number)):
         held.setdefault(copy.device, []).append(copy.number)

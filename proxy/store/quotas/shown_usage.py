@@ -23,12 +23,13 @@ KEPT_S_PER_BUCKET: Final = 0.3
 
 class ShownUsage:
     def __init__(self, accounts: Accounts, containers: Containers) -> None:
-        self._accounts, self._containers = accounts, containers
+        self._accounts = accounts
+        self._containers = containers
         self._older: dict[tuple[str, int], tuple[float, Usage]] = {}
         """By account and its creation: when its older versions were counted, and what they held."""
 
     async def of(self, account: str) -> Usage:
-        """Raises Unavailable."""
+        """Return the usage to show for an account. Raises Unavailable."""
         try:
             info = await self._accounts.head_account(account)
         except NoSuchAccount:

@@ -37,7 +37,7 @@ EMPTY_ETAG: Final = "d41d8cd98f00b204e9800998ecf8427e"
 
 
 class Symlink(NamedTuple):
-    """Where a link leads. Names are percent-encoded, as Swift's headers and listings show them."""
+    """A link's target. Names are percent-encoded, as Swift's headers and listings show them."""
 
     account: str
     target: str

@@ -84,7 +84,7 @@ class Ballots:
         return max((one.entry.timestamp for _, one in answers if isinstance(one, Found) and one.entry), default=0)
 
     async def check(self, name: ObjectName, timestamp: int) -> None:
-        """Raises Contended if the record has a higher ballot."""
+        """Check that the record has no higher ballot than this timestamp. Raises Contended."""
         if (highest := await self.highest(name)) > timestamp:
             raise Contended(highest)
 

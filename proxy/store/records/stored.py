@@ -266,7 +266,7 @@ class StoredRecords:
         return Record(data, etag, timestamp)
 
     async def _container_timestamp(self, name: ObjectName) -> int:
-        """When the record's container was created, which is now if there is none."""
+        """Return when the record's container was created. It creates a missing one."""
         try:
             await self._containers.ensure_container(name.account, name.container)
         except NoSuchContainer:

@@ -38,7 +38,7 @@ class Ballot(Enum):
 
 
 def ballot_keys(key: bytes, ballot: Ballot) -> tuple[bytes, ...]:
-    """Where a lock of the entry with this key stores its timestamp."""
+    """Return the keys under which a lock of the entry with this key stores its timestamp."""
     if ballot is Ballot.NONE:
         return ()
     stored = ObjectName(*split_object_key(key))

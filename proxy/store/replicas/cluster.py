@@ -136,7 +136,7 @@ class Replica:
 
 
 class Placement:
-    """Where one name belongs."""
+    """The devices on which one name belongs."""
 
     __slots__ = ("_cluster", "hash", "key", "need", "primaries")
 
@@ -196,7 +196,7 @@ class Placement:
 
 
 class MovingPlacement(Placement):
-    """Where one name belongs while its partition moves: under several rings. See majority.py.
+    """The devices on which one name belongs under several rings, while its partition moves. See majority.py.
 
     `primaries` are those of all rings, those that surely have the data first; `need` is that of the newest ring.
     """
@@ -229,7 +229,7 @@ class MovingPlacement(Placement):
         return not tally.lacking
 
     def informed(self, answered: Collection[Replica], filling: Collection[Replica]) -> bool:
-        """As `Placement.informed`, in each ring.
+        """Whether `Placement.informed` holds in each ring.
 
         A new device that the move brings counts: it forgot nothing, and the oldest ring covers the writes before it.
         """
@@ -442,7 +442,7 @@ class Cluster:
         self.clock.observe(timestamp, _clock_names(key)[0])
 
     def place(self, key: bytes) -> Placement:
-        """Where the account, container or object with this key belongs."""
+        """Return the placement of the account, container or object with this key."""
         ring = self._finest
         name_hash = ring.hash_key(key)
         partition = ring.partition(name_hash)

@@ -89,7 +89,8 @@ class Hold:
         self.placement = placement
         self.timestamp = timestamp
         """The timestamp of the lock, and so of the write."""
-        self._holders, self._unheard = holders, unheard
+        self._holders = holders
+        self._unheard = unheard
         self._only_holders = False
         self.by_ballot = False
         """Whether the write may say that it was decided under a ballot (storage_node.device.writes.retention)."""
@@ -148,7 +149,7 @@ class Hold:
         self._only_holders = True  # on a broken connection the lock may arrive after its release
 
     def settle(self) -> None:
-        """It was written under the lock by other ways than `commit`: primaries that lock only now are let go."""
+        """Release the primaries that lock only now. Call it after writing under the lock by other ways than `commit`."""
         release(self.placement, self.timestamp, self._unheard)
 
     async def release(self) -> None:
@@ -275,7 +276,8 @@ class _Locks:
 
     def __init__(self, placement: Placement) -> None:
         self._placement = placement
-        self._patience, self._complete = trio.CancelScope(), trio.Event()
+        self._patience = trio.CancelScope()
+        self._complete = trio.Event()
         self.holders: list[Replica] = []
         """Those that are locked."""
         self.filling: list[Replica] = []
@@ -308,7 +310,7 @@ class _Locks:
 
     @property
     def clock_us(self) -> int:
-        """By the clocks of as many holders as a write needs."""
+        """The time that the clocks of as many holders as a write needs have reached."""
         return sorted(self._clocks, reverse=True)[self._placement.need - 1]
 
     @property
@@ -353,7 +355,7 @@ class _Locks:
             await self._complete.wait()
 
     async def need_everyone(self) -> None:
-        """From now on a majority is not enough. Waits for the primaries that have not answered."""
+        """Demand all primaries from now on, not just a majority. Waits for those that have not answered."""
         self._needs_everyone = True
         await self._complete.wait()
 

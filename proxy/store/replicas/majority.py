@@ -75,7 +75,9 @@ class Tally:
 
 
 def votes_of(members: Sequence[Iterable[int]]) -> dict[int, int]:
-    """For each device the rings in which it is a primary. `members[i]`: ids of the primaries under ring i.
+    """Return, for each device, the rings in which it is a primary, as bits.
+
+    `members[i]`: ids of the primaries under ring i.
 
     In the order in which to ask: who is a primary in more rings comes first, then who is one in an older ring, since it has
     the data already. Rings are given newest first.

@@ -258,7 +258,8 @@ def choose(placement: Placement, key: bytes, found: list[tuple[Replica, Found]],
     if not held:
         return Version(placement, key, None, None, (), degraded)
     if len(held) == len(found) >= placement.need and (agreed := _unanimous(placement, key, found)):
-        agreed.degraded, agreed.replicated = degraded, agreed.entry
+        agreed.degraded = degraded
+        agreed.replicated = agreed.entry
         agreed.undecided = None if placement.suffices(held) else held
         return agreed
     best = max(held.values(), key=version_of)

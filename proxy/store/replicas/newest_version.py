@@ -81,7 +81,7 @@ async def _search(
 def _agreed_locally(
     cluster: Cluster, placement: Placement, ask: int, question: GetNewest, to_cover: bool
 ) -> Version | None:
-    """Like `_agreed`, where all devices are on this machine: without a task, and the data from the first."""
+    """Do what `_agreed` does, where all devices are on this machine: without a task, and with the data from the first."""
     found: FoundNewest | None = None
     missing = 0
     for replica in placement.primaries[:ask]:

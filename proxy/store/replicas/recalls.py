@@ -70,7 +70,7 @@ class CachedSettings:
 
 
 async def recall(primaries: Sequence[DeviceClient], key: bytes, cache_s: float) -> None:
-    """After a change of a catalog's settings: return once no process uses older ones, which each caches for `cache_s`."""
+    """Wait until no process uses a catalog's older settings, which each caches for `cache_s`. Call it after a change."""
 
     async def ask(device: DeviceClient) -> None:
         answer = await device.call(RecallSettings(key), cache_s)

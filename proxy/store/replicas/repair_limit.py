@@ -38,7 +38,7 @@ class Served(Protocol):
 
     @property
     def requests(self) -> int:
-        """Since it started."""
+        """The number of requests since it started."""
 
 
 async def limit_repair(

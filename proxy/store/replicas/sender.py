@@ -91,7 +91,7 @@ class _Round:
             self._add(piece)
 
     def try_fill(self, burst: Burst) -> bool:
-        """In a thread: read until the round is full. False: `fill` has to go on."""
+        """Read until the round is full. It runs in a thread. False: `fill` has to go on."""
         body = as_socket_body(self._body)
         if body is None:
             return False
@@ -113,7 +113,9 @@ class _Round:
 
     def take(self) -> list[bytes]:
         """What was collected, with small pieces put together."""
-        pieces, self._pieces, self._held_bytes = self._pieces, [], 0
+        pieces = self._pieces
+        self._pieces = []
+        self._held_bytes = 0
         return _joined(pieces)
 
 
@@ -169,7 +171,7 @@ class Sender(ABC):
         return [(t, t.write) for t in self._targets if t.write is not None and not isinstance(t.write, ShortWrite)]
 
     def _send_burst(self, round_: _Round, encryptor: Encrypting | None, burst: Burst) -> None:
-        """In a thread: send the round that is collected, and further ones until somebody is slow or fails."""
+        """Send the collected round, and further ones until somebody is slow or fails. It runs in a thread."""
         writes = self._writes()
         while True:
             pieces = round_.take()
@@ -249,7 +251,7 @@ class Sender(ABC):
 
 
 def _drain(behind: Sequence[BulkWrite], burst: Burst) -> bool:
-    """In a thread: send what is left of a round. False: a device has failed or is slow."""
+    """Send what is left of a round. It runs in a thread. False: a device has failed or is slow."""
     while behind := [write for write in behind if not write.push()]:
         if any(write.failure for write in behind) or not burst.wait_writable(write.fileno() for write in behind):
             return False

@@ -151,7 +151,7 @@ class ChangeLog:
         return batch
 
     async def _write(self, link_id: str, batch: _Batch) -> None:
-        """In a task of its own, so that a client that leaves fails no other."""
+        """Put a batch in the link's queue. It has a task of its own, so that a client that leaves fails no other."""
         self._open.pop(link_id, None)
         with suppress(StoreError):
             name = b"%016x" % self._containers.cluster.clock.stamp()

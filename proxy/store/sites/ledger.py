@@ -58,7 +58,7 @@ class Copy(NamedTuple):
     """The source's version was deleted, and the target has not followed yet."""
 
     def gone_at_origin(self, permit: int = 0) -> Copy:
-        """For a version that came from the target, which no longer has it. With a permit it is to be sent back.
+        """Mark a version that came from the target, which no longer has it. With a permit it is to be sent back.
 
         The mark takes the place of the remote ids, which such a row does not need. So every release can read the row, and
         lifecycle rules do not wait for a version that the target itself has deleted.

@@ -80,7 +80,7 @@ class PolicyTable:
         return next((one for one, name in self.classes.items() if policy and name == policy.name), "")
 
     def with_policy(self, policy: StoragePolicy, storage_class: str = "") -> PolicyTable:
-        """With one more policy. Adding the very same again changes nothing. Raises PolicyRefused."""
+        """Return the table with one more policy. Adding the very same again changes nothing. Raises PolicyRefused."""
         _check_name(policy.name)
         if storage_class and storage_class not in STORAGE_CLASSES:
             raise PolicyRefused(f"a policy's storage class is one of {', '.join(STORAGE_CLASSES)}")
@@ -110,7 +110,7 @@ class PolicyTable:
         return replace(self, default=self.named(name))
 
     def without(self, name: str) -> PolicyTable:
-        """Without a policy and its storage class. Raises NoSuchPolicy, PolicyRefused."""
+        """Return the table without a policy and its storage class. Raises NoSuchPolicy, PolicyRefused."""
         policy = self.named(name)
         if policy is None:
             raise PolicyRefused("the built-in policy can't be deleted")

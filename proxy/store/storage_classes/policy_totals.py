@@ -64,7 +64,7 @@ class PolicyTotals:
         self._noted: dict[tuple[str, str], None] = {}
 
     async def of(self, account: str, info: AccountInfo) -> dict[str, Totals]:
-        """By the name of each policy that the account has or had a container of. Raises NoSuchAccount, Unavailable."""
+        """Return the totals of each policy that the account has or had a container of. Raises NoSuchAccount, Unavailable."""
         totals = {name: Totals() for item, name in info.metadata.items() if item.startswith(_EMPTIED)}
         if not info.container_count:
             return totals
@@ -81,7 +81,7 @@ class PolicyTotals:
         return {**totals, **count.totals}
 
     async def note_deletion(self, account: str, policy: str) -> None:
-        """After a container was deleted: its policy stays listed, with zeros if it was the last. Never fails."""
+        """Keep a deleted container's policy listed, with zeros if it was the last. Never fails."""
         if (account, policy) not in self._noted:
             with suppress(StoreError):
                 await self._accounts.update_account(account, {_EMPTIED + policy.lower(): policy})

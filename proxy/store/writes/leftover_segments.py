@@ -153,7 +153,7 @@ class LeftoverSegments:
         return await self.before(target.key)
 
     async def before(self, key: bytes) -> Noted | None:
-        """Before the object with this key is deleted or overwritten: note the parts that it owns.
+        """Note the parts that the object with this key owns, before it is deleted or overwritten.
 
         None where it owns none. Raises StoreError: nothing should be written then.
         """
@@ -164,7 +164,7 @@ class LeftoverSegments:
         return await looked_up_again(attempt)
 
     async def note_version(self, version: Version) -> Noted | None:
-        """Like `before`, for a version at hand. Raises Overwritten where it is gone."""
+        """Note the parts of a version at hand, like `before`. Raises Overwritten where it is gone."""
         entry = version.entry
         if entry is None or entry.deleted or not entry.manifest:
             return None
@@ -178,7 +178,10 @@ class LeftoverSegments:
         return Noted(leftover, manifest.segments)
 
     async def after(self, key: bytes, noted: Noted | None, result: WriteResult) -> None:
-        """After that write: delete what was noted, and what the write replaced besides, behind the answer."""
+        """Delete what was noted, and what the write replaced besides.
+
+        Call it after that write; it works behind the answer.
+        """
         data = result.replaced_manifest
         if data is not None and (noted is None or noted.leftover.timestamp != result.replaced_timestamp):
             manifest = unpack_manifest(data)

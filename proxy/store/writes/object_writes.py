@@ -396,7 +396,7 @@ class Writes:
         await self._containers.delete_container(account, container, confirm)
 
     async def _fetch(self, target: ObjectName, version: str | None, conditions: Conditions = NO_CONDITIONS) -> None:
-        """Before a write that depends on what is there: see `Source.fetch`."""
+        """Fetch the object from the old server, before a write that depends on what is there. See `Source.fetch`."""
         if conditions.imported is None and (source := self._reads.source_of(target)) is not None:
             await source.fetch(target, version, conditions)
 
@@ -481,7 +481,7 @@ class Writes:
         return replace(info, consistency=DEGRADED) if degraded else info
 
     async def announce_end(self, target: ObjectName, due_s: int | None) -> None:
-        """Before an object is written: note when it is to be deleted, if it is."""
+        """Note when an object is to be deleted, if it is. Call it before the object is written."""
         if due_s is not None:
             if self._containers.last_settings(target).object_lock is not None:
                 raise ObjectLocked("an object can't expire in a container whose versions are locked")
@@ -519,7 +519,7 @@ class Writes:
                 pending.close()
 
     def _begin_pending(self, target: ObjectName, settings: ContainerSettings) -> PendingWrite | None:
-        """None where versions or the queue for another site need a second round anyway."""
+        """Begin a pending entry, unless versions or the queue for another site need a second round anyway."""
         return None if settings.versioning or settings.links else self.pending.begin(target)
 
     async def _put_large(

@@ -61,7 +61,7 @@ class Versions:
         self._late_rows = late_rows
 
     async def place(self, target: ObjectName, imported: int | None = None) -> ObjectName:
-        """Under which name the object is to be stored that is about to be committed. Raises as `put_object`.
+        """Return the name under which to store the object that is about to be committed. Raises as `put_object`.
 
         `imported`: as in `Conditions`.
         """
@@ -86,7 +86,7 @@ class Versions:
         return version_name(target, imported or self._cluster.stamp(target.key))
 
     async def stored(self, target: ObjectName, version: str | None) -> tuple[ObjectName, bool]:
-        """Under which name a version is stored, the newest or that of an id, and whether it is the newest.
+        """Return the name under which a version is stored, the newest or that of an id, and whether it is the newest.
 
         Raises NoSuchVersion, Unavailable.
         """
@@ -135,7 +135,7 @@ class Versions:
         return late or first.degraded or second.degraded
 
     async def unlist(self, stored: ObjectName, timestamp: int, deleted_timestamp: int) -> bool:
-        """After a version was deleted at `timestamp`: take it out of the listings; whether that is less than certain.
+        """Take a version that was deleted at `timestamp` out of the listings. Returns whether that is less than certain.
 
         `deleted_timestamp`: the version's own. Raises NoSuchContainer, Unavailable.
         """

@@ -144,7 +144,7 @@ class _Extraction:
         return (201, "") if self._file_count else (400, "Invalid Tar File: No Valid Files")
 
     async def _admit(self) -> None:
-        """Raises BadCredentials, or Refused where no file of any name could be stored."""
+        """Authenticate the caller again. Raises BadCredentials, or Refused where no file of any name could be stored."""
         call = self._call
         user = call.user = call.request.caller = await callers.caller_of(self._service, call.headers)
         try:
@@ -153,7 +153,8 @@ class _Extraction:
             if refused.final and (call.container or user is None or user.reader):
                 raise
         else:
-            self._may_store, self._archive.skipped_bytes_max = True, FIRST_SKIPPED_BYTES_MAX
+            self._may_store = True
+            self._archive.skipped_bytes_max = FIRST_SKIPPED_BYTES_MAX
 
     def _outcome_of(self, error: Exception) -> tuple[int, str]:
         if isinstance(error, BadArchive):

@@ -92,7 +92,7 @@ def check_acceptable(call: Call) -> None:
 
 
 async def _read_list(service: Service, call: Call) -> bytes:
-    """Raises SwiftError 403, 406, 411, 413."""
+    """Read the list of names of a bulk deletion. Raises SwiftError 403, 406, 411, 413."""
     if not (call.headers.get(b"content-type") or b"text/plain").startswith(_LIST_TYPES):
         raise SwiftError(406)
     if call.request.body.length == 0 and b"content-length" not in call.headers:

@@ -83,13 +83,16 @@ class Expanded:
         del self._input[: len(given)]
         if isinstance(stream, bz2.BZ2Decompressor):
             piece = await trio.to_thread.run_sync(stream.decompress, given, STEP_BYTES, limiter=_threads())
-            self._hungry, left = stream.needs_input, b""
+            self._hungry = stream.needs_input
+            left = b""
         else:
             await trio.lowlevel.checkpoint()
             piece = stream.decompress(given, STEP_BYTES)
-            self._hungry, left = len(piece) < STEP_BYTES, stream.unconsumed_tail
+            self._hungry = len(piece) < STEP_BYTES
+            left = stream.unconsumed_tail
         if stream.eof:
-            self._stream, left = None, stream.unused_data
+            self._stream = None
+            left = stream.unused_data
         self._input[:0] = left
         return piece
 

@@ -114,7 +114,10 @@ def _segments(call: Call, info: ObjectInfo) -> list[Segment]:
 
 
 def _check_deletable(service: Service, call: Call, info: ObjectInfo) -> None:
-    """Before any segment goes: whether a condition or a lock keeps the manifest. Raises PreconditionFailed, ObjectLocked."""
+    """Check, before any segment goes, that no condition or lock keeps the manifest.
+
+    Raises PreconditionFailed, ObjectLocked.
+    """
     check_write(write_conditions(call.headers), shown(info))
     if "version-id" in call.parameters:
         check_deletion(info.metadata, service.store.now_us(), bypass=False)

@@ -93,7 +93,7 @@ async def put_manifest(service: Service, call: Call) -> Response:
 
 
 async def _read_manifest(call: Call, bytes_max: int) -> bytes:
-    """Raises SwiftError 411, 413."""
+    """Read a manifest from the request's body. Raises SwiftError 411, 413."""
     if call.request.body.length == 0 and b"content-length" not in call.headers:
         raise SwiftError(411)
     try:

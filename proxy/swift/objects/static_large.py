@@ -82,7 +82,7 @@ def parse_manifest(data: bytes, settings: SwiftSettings, own: tuple[bytes, bytes
 
 
 def _decoded(data: bytes, count_max: int) -> list[Any]:
-    """Raises SwiftError 400, 413."""
+    """Decode a manifest's JSON into its entries, within the limits. Raises SwiftError 400, 413."""
     too_many = SwiftError(413, f"Number of object-backed segments must be <= {count_max}")
     inline_max = INLINE_PER_SEGMENT_MAX * count_max
     try:
@@ -108,7 +108,7 @@ def _is_inline(row: Any) -> bool:
 
 
 def _parse_entry(row: Any, own: tuple[bytes, bytes] | None, *, last: bool) -> ManifestEntry:
-    """Only the `last` segment may be empty. Raises ValueError with what is wrong."""
+    """Parse one entry of a manifest. Only the `last` segment may be empty. Raises ValueError with what is wrong."""
     if not isinstance(row, dict):
         raise ValueError("not a JSON object")
     kind = next((key for key in _FIELDS if key in row), None)

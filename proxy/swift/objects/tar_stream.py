@@ -125,7 +125,7 @@ class TarStream:
                 return await self._file(header, block, size_bytes, records, merged)
 
     async def content(self, bytes_max: int) -> bytes:
-        """At least one byte of the present entry. Raises BadArchive."""
+        """Read at least one byte of the present entry. Raises BadArchive."""
         piece = await self._some(bytes_max)
         if not piece:
             self._failure = BadArchive(_TRUNCATED)
@@ -263,12 +263,16 @@ class TarStream:
             except Exception as error:
                 self._failure = error
                 raise
-        piece, self._piece = self._piece[:bytes_max], self._piece[bytes_max:]
+        piece = self._piece[:bytes_max]
+        self._piece = self._piece[bytes_max:]
         return piece
 
 
 def _header(block: bytes) -> tarfile.TarInfo:
-    """Of a directory or link only the checksum is read, in a tenth of the time. Raises BadArchive."""
+    """Parse an entry's header.
+
+    Raises BadArchive. Of a directory or link only the checksum is read, in a tenth of the time.
+    """
     if len(block) == BLOCK_BYTES and block[156] in _WITHOUT_CONTENT:
         byte_sum = (zlib.adler32(block[:148] + b" " * 8 + block[156:]) & 0xFFFF) - 1
         if block.startswith(b"%06o\0" % byte_sum, 148):

@@ -79,7 +79,7 @@ def _version_marker(call: Call) -> str:
 async def _backwards(
     store: ObjectStore, call: Call, history: History, query: ListQuery, version_marker: str, *, migrating: bool
 ) -> AsyncGenerator[Line | ListedPrefix, None]:
-    """By name from the last, and of each name the null version first, then the others from the oldest."""
+    """Yield the versions by name from the last: of each name the null version first, then the others from the oldest."""
 
     def is_name(marker: bytes) -> bool:
         rolled_up = query.delimiter and query.delimiter in marker[len(query.prefix) :]

@@ -175,7 +175,9 @@ async def _read_covered_null(operation: Operation, service: Service, call: Call,
             if await still_there() is not None:
                 unused.pop_all()
                 return response
-    call.version, call.found, call.location = id_of(_named(call)), None, b""
+    call.version = id_of(_named(call))
+    call.found = None
+    call.location = b""
     return await _read(operation, service, call, given)
 
 
@@ -256,7 +258,7 @@ async def _delete(service: Service, call: Call, given: str) -> Response:
 
 
 async def _remove_current(service: Service, call: Call, conditions: Conditions, *, by_id: bool) -> None:
-    """Raises NoSuchObject, also for what has expired."""
+    """Remove an object's current version. Raises NoSuchObject, also for what has expired."""
     target = _target(call)
     if by_id:
         await _authorize_as_s3(service, call, Action.DELETE_OBJECT_VERSION, NULL)

@@ -87,7 +87,7 @@ async def _markers_above_only(store: ObjectStore, target: ObjectName, version: s
 
 
 async def pass_on_metadata(store: ObjectStore, target: ObjectName) -> None:
-    """After a POST: if it has changed a restoring copy, give the same to the version that the client means."""
+    """Give the metadata that a POST has set on a restoring copy to the version that the client means."""
     with suppress(NoSuchObject):
         info = await store.head_object(*target, raw_manifest=True)
         if origin := origin_of(info):

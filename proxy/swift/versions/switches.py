@@ -60,7 +60,10 @@ class Switch(NamedTuple):
     """A container of this name was deleted lately, and proxies may remember its settings."""
 
     async def settle(self, service: Service, call: Call, *, new: bool = False) -> None:
-        """After the changes are stored: wait until no proxy has older settings. `new`: the container was just created."""
+        """Wait until no proxy has older settings.
+
+        Call it after the changes are stored. `new`: the container was just created.
+        """
         if self.changes.get(VERSIONING) == ENABLED:
             await mark_account(service.store, call.account)
         if (VERSIONING in self.changes or ARCHIVE in self.changes) and (self.predecessor or not new):
@@ -111,7 +114,7 @@ def _location(service: Service, call: Call) -> str | None:
 
 
 def _versioning_changes(store: ObjectStore, metadata: Metadata, *, enable: bool) -> dict[str, str]:
-    """Raises SwiftError 400, 409."""
+    """Return the changes of metadata that enable or suspend versioning. Raises SwiftError 400, 409."""
     if archive_of(metadata) is not None:
         raise SwiftError(
             400,

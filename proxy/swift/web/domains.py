@@ -45,7 +45,8 @@ class StorageDomains:
         if prefix == _BAD_HOST:
             return error_response(SwiftError(400, "Bad domain in host header"))
         requested = quote_from_bytes(unquote_to_bytes(request.path)).encode()
-        request.path, request.target = prefix + request.path, prefix + request.target
+        request.path = prefix + request.path
+        request.target = prefix + request.target
         response = await self._swift(request)
         for at, (name, value) in enumerate(response.headers):
             url = _ABSOLUTE.fullmatch(value) if name in (b"Location", b"Content-Location") else None

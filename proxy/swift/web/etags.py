@@ -32,7 +32,7 @@ def quote_if_wanted(service: Service, settings: ContainerSettings, response: Res
 
 
 async def settle(service: Service, call: Call, before: Metadata | None, changes: Metadata) -> None:
-    """After a change of metadata: wait until no proxy has the earlier choice. `before` is None for what is new."""
+    """Wait until no proxy has the earlier choice, after a change of metadata. `before` is None for what is new."""
     if before is not None and QUOTED_ETAGS in changes and changes[QUOTED_ETAGS] != before.get(QUOTED_ETAGS, ""):
         await service.store.catalogs.recall(call.account, call.container, service.settings.settle_s)
 

@@ -143,7 +143,8 @@ class _Form:
         headers = _file_headers(self._fields, part_headers)
         container_only = await self._check_signature()
         target = Target(call.account, call.container, call.name + file_name)
-        call.signed, call.by_form = SignedUrl(*target, container_only), True
+        call.signed = SignedUrl(*target, container_only)
+        call.by_form = True
         call.request.account = call.account
         PROJECT.set(call.account)
         try:

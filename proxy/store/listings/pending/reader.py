@@ -137,7 +137,7 @@ class PendingReader:
                 await write(self._cluster, placement, removal_of(placement.hash, one), ROW_SUCCESS, use_handoffs=False)
 
     async def _list_current_versions(self, key: bytes, entries: Iterable[PendingEntry], resolved: Resolved) -> bool:
-        """If versioning has begun, write rows that beat those of these entries. False: the entries must stay.
+        """Write rows that beat those of these entries, if versioning has begun. False: the entries must stay.
 
         A deletion's row may hide a version with an earlier timestamp. Without it, a late row may list the deleted object.
         """

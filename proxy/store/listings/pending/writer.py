@@ -89,7 +89,9 @@ class PendingWrites:
 
     async def close(self) -> None:
         """Before an orderly stop: begin no more entries, and wait until the rows are written and the pending rows gone."""
-        writers, self._writers, self.enabled = self._writers, {}, False
+        writers = self._writers
+        self._writers = {}
+        self.enabled = False
         for writer in writers.values():
             if writer.finished is not None:
                 await writer.finished.wait()
@@ -159,7 +161,8 @@ class _Writer:
         self._reader = reader
         self._list_later = list_later
         self._key = container_key(first.account, first.container)
-        self._placement, self._ring_changes = cluster.place(self._key), cluster.changes
+        self._placement = cluster.place(self._key)
+        self._ring_changes = cluster.changes
         # No other process has written this object with this timestamp.
         self._name = PENDING_PREFIX + timestamp.to_bytes(8, "big") + cluster.place(first.key).hash[:8]
         self._timestamp = self._version = self._entry_bytes = 0
@@ -202,7 +205,8 @@ class _Writer:
             self._next = _Round()
             self._cluster.call_later(self._send, first=True)
             if not self._running:
-                self._running, self.finished = True, trio.Event()
+                self._running = True
+                self.finished = trio.Event()
                 self._cluster.start_soon(self._finish_burst, self.finished)
         return self._next
 
@@ -212,7 +216,8 @@ class _Writer:
 
     def _follow_rings(self) -> None:
         if self._ring_changes != self._cluster.changes:
-            self._placement, self._ring_changes = self._cluster.place(self._key), self._cluster.changes
+            self._placement = self._cluster.place(self._key)
+            self._ring_changes = self._cluster.changes
 
     def _may_hide_versions(self, rows: list[Row]) -> bool:
         """Whether one of these rows is a deletion's, and versioning may have begun."""
