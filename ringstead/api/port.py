@@ -28,7 +28,7 @@ class ApiPort:
     """An open port at which nothing is accepted yet."""
 
     def __init__(self, config: ApiConfig) -> None:
-        """Raises RingsteadError."""
+        """Load the settings and the certificate, and open the listening sockets. Raises RingsteadError."""
         self.config = config
         self.proxy = load(ProxyConfig, config.proxy_file)
         self.tls = _tls(config, self.proxy)
@@ -75,7 +75,7 @@ def url_settings(config: ApiConfig, proxy: ProxyConfig) -> dict[str, Any]:
 
 
 def _tls(config: ApiConfig, proxy: ProxyConfig) -> ssl.SSLContext | None:
-    """By its own certificate, or else the proxy's. Raises ConfigError."""
+    """Return the TLS context for the API's own certificate, or else the proxy's. Raises ConfigError."""
     if config.tls_key_file and not config.tls_certificate_file:
         raise ConfigError("tls_key_file is set and tls_certificate_file is not: HTTPS needs both")
     named = config if config.tls_certificate_file else proxy

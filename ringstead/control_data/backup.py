@@ -118,7 +118,7 @@ def _saved(path: Path) -> SavedFile:
 
 
 def _owners(path: Path) -> tuple[str, str]:
-    """By name, since numbers differ between machines."""
+    """Return a file's user and group by name, since numbers differ between machines."""
     try:
         return path.owner(), path.group()
     except KeyError:

@@ -65,7 +65,7 @@ class StoredBackup:
 
     @classmethod
     def parse(cls, name: str, size_bytes: int = 0) -> StoredBackup | None:
-        """None for any other name."""
+        """Parse the name of a stored backup; None for any other name."""
         if (found := _NAME.fullmatch(name)) is None:
             return None
         try:

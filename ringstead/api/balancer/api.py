@@ -58,7 +58,7 @@ async def versions(call: Call) -> Json:
 @root.get("/v2/octavia/amphorae", Rule.ADMIN)
 @root.get("/v2.0/octavia/amphorae", Rule.ADMIN)
 async def list_amphorae(call: Call) -> Json:
-    """None: hosts run HAProxy themselves."""
+    """List no amphorae: hosts run HAProxy themselves."""
     return {"amphorae": [], "amphorae_links": []}
 
 
@@ -96,7 +96,7 @@ def _limits(quota: NetworkQuota) -> Json:
 
 @routes.get("/quotas", Rule.READER)
 async def list_quotas(call: Call) -> Json:
-    """That of one project: the caller's, or the one in the query."""
+    """List the quota of one project: the caller's, or the one in the query."""
     project = call.query.text("project_id", call.project)
     return {
         "quotas": [{"project_id": project, **_limits(await call.ask(ShowNetworkQuota(project)))}],
@@ -106,7 +106,7 @@ async def list_quotas(call: Call) -> Json:
 
 @routes.get("/quotas/defaults", Rule.READER)
 async def show_defaults(call: Call) -> Json:
-    """By default there is no limit."""
+    """Show the default quota, which has no limit."""
     return {"quota": _limits(NetworkQuota({}, {}))}
 
 
@@ -118,7 +118,7 @@ async def show_quota(call: Call) -> Json:
 
 @routes.put("/quotas/{project}", Rule.ADMIN, 202)
 async def set_quota(call: Call) -> Json:
-    """Only the number of load balancers can be set."""
+    """Set a project's quota. Only the number of load balancers can be set."""
     body = (await call.body("quota")).only(*_QUOTA_NAMES, **_FIXED_QUOTAS)
     name = next((each for each in _QUOTA_NAMES if each in body), "")
     limits = {_QUOTA: body.integer(name, -1, minimum=-1)} if name else {}

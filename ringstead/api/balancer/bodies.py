@@ -137,7 +137,10 @@ def member_settings(body: Fields, *more: str) -> MemberSettings:
 
 
 def new_member(body: Fields) -> NewMember:
-    """In a batch it may be one that exists, whose weight and switches Octavia then resets unless they are given."""
+    """Read a member from a body.
+
+    In a batch it may be one that exists, whose weight and switches Octavia then resets unless they are given.
+    """
     settings = member_settings(body, "address", "protocol_port", "subnet_id", *OWNER)
     reset = _given(Fields(dict.fromkeys(("weight", "backup", "admin_state_up"))), MemberRecord, MEMBER, {})
     settings = replace(settings, **{name: value for name, value in reset.items() if getattr(settings, name) is None})

@@ -64,7 +64,7 @@ class BalancerResource(Generic[R]):
         return (Found(details, each) for details in listed for each in self.records(details.configuration))
 
     async def find(self, call: Call, item_id: str | None = None) -> Found[R]:
-        """By default the one in the path, and in the path's pool. Raises ApiError."""
+        """Find an item: by default the one in the path, and in the path's pool. Raises ApiError."""
         wanted = call.path(self.noun) if item_id is None else item_id
         for each in await self.all(call, wanted):
             if each.record.id == wanted and _is_in_path(call, each.record):
@@ -159,7 +159,7 @@ async def update_balancer(call: Call) -> Json:
 
 @routes.delete("/loadbalancers/{loadbalancer}", Rule.MEMBER, 204)
 async def delete_balancer(call: Call) -> None:
-    """With its parts only if `cascade` is set."""
+    """Delete a load balancer; with its parts only if `cascade` is set."""
     found = await BALANCERS.find(call)
     await call.ask(balancers.DeleteBalancer(*found.key, cascade=call.query.flag("cascade", False)))
 
@@ -214,7 +214,7 @@ async def delete_listener(call: Call) -> None:
 
 @routes.get("/listeners/{listener}/stats", Rule.READER)
 async def show_listener_statistics(call: Call) -> Json:
-    """Since its host took the load balancer."""
+    """Show a listener's counters, which began when its host took the load balancer."""
     found = await LISTENERS.find(call)
     return {"stats": views.statistics(found.details, [found.record])}
 
@@ -234,7 +234,7 @@ async def _pool_owner(call: Call, body: Fields) -> Found[ListenerRecord] | Found
 
 @routes.post("/pools", Rule.MEMBER, 201)
 async def create_pool(call: Call) -> Json:
-    """It may bring its members and monitor."""
+    """Create a pool. It may bring its members and monitor."""
     body = await call.body("pool")
     found, wanted = await _pool_owner(call, body), bodies.new_pool(body, "listener_id", "loadbalancer_id")
     add = balancers.AddMemberPool(*found.key, wanted, body.text("listener_id", ""))

@@ -100,7 +100,7 @@ def server_notes(body: Fields) -> ServerNotes:
 
 
 async def create_all(call: Call, servers: Sequence[NewServer], least: int) -> str:
-    """As many as there is room for, but `least` or none. Returns the ID of the first."""
+    """Create as many of the servers as there is room for, but `least` or none. Returns the ID of the first."""
     made: list[str] = []
     try:
         for wanted in servers:

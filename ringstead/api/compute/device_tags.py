@@ -8,12 +8,12 @@ from ringstead.api.core.fields import Fields
 
 
 def nic_tag(call: Call, entry: Fields) -> str:
-    """In `networks` of a new server. Nova lost it by mistake at 2.37, and brought it back at 2.42."""
+    """Read the tag in `networks` of a new server. Nova lost it by mistake at 2.37, and brought it back at 2.42."""
     return _tag(call, entry, 42 if at_least(call, 37) else 32)
 
 
 def disk_tag(call: Call, entry: Fields) -> str:
-    """In `block_device_mapping_v2`, where Nova lost it at 2.33 already."""
+    """Read the tag in `block_device_mapping_v2`, where Nova lost it at 2.33 already."""
     return _tag(call, entry, 42 if at_least(call, 33) else 32)
 
 

@@ -30,7 +30,7 @@ routes = Routes(PREFIX + "/servers/{server}/os-instance-actions")
 
 
 async def _tasks(call: Call) -> Sequence[TaskRecord]:
-    """Newest first. From 2.21 on also of a deleted server."""
+    """Return a server's tasks, newest first. From 2.21 on, the server may be deleted."""
     found = await call.ask(ListTasks(ended=True, project=searched_project(call), subject=call.path("server")))
     if not (at_least(call, 21) and any(task.kind == "delete" for task in found)):
         await find_server(call)

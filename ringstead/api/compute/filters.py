@@ -169,7 +169,7 @@ def _test(query: Fields, name: str) -> Test:
 
 
 def period(query: Fields) -> tuple[float, float]:
-    """From `changes-since` to `changes-before`."""
+    """Return the times of `changes-since` and `changes-before`, in seconds since 1970."""
 
     def moment_s(name: str, default: str) -> float:
         try:

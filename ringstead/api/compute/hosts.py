@@ -193,7 +193,7 @@ async def _list_services(call: Call) -> Json:
 
 @routes.put("/os-services/{service}", Rule.ADMIN)
 async def _switch_service(call: Call) -> Json:
-    """Before 2.53 the path has the verb, and the body the host."""
+    """Enable, disable or force down a host's service. Before 2.53 the path has the verb, and the body the host."""
     body, word = await call.body(), call.path("service")
     if at_least(call, 53):
         name = (await _find(call, word)).id
@@ -216,7 +216,7 @@ async def _switch_service(call: Call) -> Json:
 
 
 def _changed_service(call: Call, view: Json, changed: str) -> Json:
-    """Before 2.53 the answer has only what the request changed."""
+    """Return the answer to a change of a service. Before 2.53 it has only what the request changed."""
     view = view | {"updated_at": time_us(time.time())}
     return {"service": view if at_least(call, 53) else {name: view[name] for name in ("host", "binary", changed)}}
 

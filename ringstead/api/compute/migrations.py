@@ -82,7 +82,7 @@ def _listed(call: Call, migration: ServerMigration) -> Json:
 
 @routes.get("/os-migrations", Rule.ADMIN)
 async def _list_all(call: Call) -> Json:
-    """Before 2.59 there are no pages, and unknown parameters are ignored, as in Nova."""
+    """List all migrations. Before 2.59 there are no pages, and unknown parameters are ignored, as in Nova."""
     query, first_s, last_s = call.query, 0.0, float("inf")
     if at_least(call, 59):
         query.only(*_FILTERS, "limit", "marker", "changes-since", *offered(call, query, **{"changes-before": 66}))

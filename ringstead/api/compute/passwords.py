@@ -19,7 +19,7 @@ _LENGTH: Final = 16
 
 
 def wanted_password(call: Call, body: Fields) -> str:
-    """That of the request, a new one, or none."""
+    """Return the request's password, or else a new one; empty if the settings turn passwords off."""
     password = body.text("adminPass", "")
     if password or not call.backend.config.enable_instance_password:
         return password

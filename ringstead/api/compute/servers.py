@@ -66,14 +66,14 @@ async def _host_statuses(call: Call) -> dict[str, str] | None:
 
 
 async def _with_host_status(call: Call, views: list[Json]) -> list[Json]:
-    """It changes without the server, so it is no part of the views that are kept."""
+    """Add `host_status` to the views. It changes without the server, so it is no part of the views that are kept."""
     if (status := await _host_statuses(call)) is None:
         return views
     return [view | {"host_status": status.get(view["OS-EXT-SRV-ATTR:host"], "")} for view in views]
 
 
 async def _completed(call: Call, server: ServerSummary, view: Json) -> Json:
-    """With the fields for administrators that a summary lacks."""
+    """Add the fields for administrators that a summary lacks."""
     if "OS-EXT-SRV-ATTR:user_data" not in view:
         return view
     view = view | {"OS-EXT-SRV-ATTR:user_data": await user_data_of(call, server.record)}
@@ -152,7 +152,7 @@ async def _show_topology(call: Call) -> Json:
 
 
 def wanted_name(server: ServerRecord, body: Fields) -> str:
-    """That of the request, or the one that the server has."""
+    """Return the name in the request, or else the one that the server has."""
     name = body.text("name", displayed(server))
     if not name.strip():
         raise body.wrong("name", "must not be empty")

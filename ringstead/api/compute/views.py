@@ -99,7 +99,7 @@ class _Text:
 
 
 def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
-    """As in /servers/detail. Callers must not modify them."""
+    """Return the servers as /servers/detail shows them. Callers must not modify them."""
     admin = call.admin
     form, views = (dict, call.version, admin, call.url), []
     for server in servers:
@@ -226,7 +226,7 @@ def _host_id(project: str, host_id: str) -> str:
 
 
 def states_of(server: ServerSummary) -> tuple[str, str, str | None, int]:
-    """Its status, VM state, task state and power state."""
+    """Return a server's status, VM state, task state and power state."""
     record, work = server.record, WORK.get(server.work, _NO_WORK)
     status, vm_state, power_state = _STATES[record.state]
     if server.is_stalled and record.state is ServerState.ACTIVE:
@@ -297,7 +297,7 @@ def addresses_view(server: ServerSummary) -> Json:
 
 
 def plain_addresses_view(server: ServerSummary) -> Json:
-    """As `addresses_view`, without type and MAC."""
+    """Return `addresses_view` without type and MAC."""
     return {
         network: [{"addr": each["addr"], "version": each["version"]} for each in addresses]
         for network, addresses in addresses_view(server).items()

@@ -61,7 +61,7 @@ class Exchange:
         return {"type": "http.disconnect"}
 
     async def _watch(self) -> None:
-        """Raises ClientGone when the client closes. Behind a pipelined request, only a failed send shows that."""
+        """Wait until the client closes, and raise ClientGone. Behind a pipelined request, only a failed send shows that."""
         wire = self._wire
         while not wire.buffer and not wire.expired:
             with suppress(BlockingIOError, trio.ClosedResourceError):
@@ -72,7 +72,10 @@ class Exchange:
         await trio.sleep_forever()
 
     async def send(self, message: Message) -> None:
-        """Raises RuntimeError or HeaderInjection for a malformed response."""
+        """Pass the application's message on to the client.
+
+        Raises RuntimeError or HeaderInjection for a malformed response.
+        """
         if message["type"] == "http.response.start" and self.response is None:
             self.response = _response(message)
             return
@@ -107,7 +110,7 @@ class Exchange:
 
 
 def _response(start: Message) -> Response:
-    """Without the headers that the connection writes itself."""
+    """Turn ASGI's start message into a response, without the headers that the connection writes itself."""
     response = Response(start["status"])
     response.length = None
     for name, value in start.get("headers", ()):

@@ -56,11 +56,11 @@ class Backend:
         return AuditLog(self.store)
 
     def url(self, request: HTTPConnection) -> str:
-        """Where this client reaches the HTTP service, without a slash at the end."""
+        """Return the URL at which this client reaches the HTTP service, without a slash at the end."""
         return self._urls(request)["api_url"] or f"{_scheme(request)}://{request.url.netloc}"
 
     def store_url(self, request: HTTPConnection) -> str:
-        """Where this client reaches S3 and Swift, without a slash at the end."""
+        """Return the URL at which this client reaches S3 and Swift, without a slash at the end."""
         urls = self._urls(request)
         scheme = _scheme(request) if urls["store_tls"] else "http"
         address = tcp_address(request.url.hostname or self.proxy.node, urls["store_port"])

@@ -37,7 +37,10 @@ def gibibytes(size_bytes: int) -> int:
 
 
 def wanted_zone(fields: Fields) -> str:
-    """Only a zone's label is taken: Terraform replaces a server whose zone comes back in another spelling."""
+    """Read the availability zone.
+
+    Only a zone's label is taken: Terraform replaces a server whose zone comes back in another spelling.
+    """
     zone = fields.text("availability_zone", "")
     if zone != zone_label(zone):
         raise fields.wrong("availability_zone", f"{zone} is called {zone_label(zone)} here")
@@ -57,7 +60,7 @@ def check_scope(call: Call) -> None:
 
 
 def searched_project(call: Call) -> str:
-    """Where an ID is looked for: administrators find it in any project."""
+    """Return the project in which an ID is looked for. It is empty for administrators, who find it in any."""
     return "" if call.admin else call.project
 
 

@@ -50,7 +50,7 @@ def ordered(
     direction: str = "asc",
     aliases: Mapping[str, str | Callable[[Json], object]] | None = None,
 ) -> list[Json]:
-    """In the order of `sort=name:asc,…` or of `sort_key` and `sort_dir`. Ties keep the order that they came in.
+    """Sort the items by `sort=name:asc,…`, or by `sort_key` and `sort_dir`. Ties keep the order that they came in.
 
     `direction` is the API's default. For a sort key that is not a field's name, `aliases` has the field or a function.
     """

@@ -217,7 +217,10 @@ class Api:
         return Response(status_code=route.status) if answer is None else json_response(answer, route.status)
 
     def _version(self, headers: Mapping[str, str]) -> Version:
-        """As the API SIG's microversion specification has it: none means the lowest, and one not offered is a 406."""
+        """Return the microversion that the headers ask for.
+
+        As in the API SIG's specification, none means the lowest, and one that is not offered is a 406.
+        """
         if self.versions is None:
             return (0, 0)
         lowest, highest = self.versions

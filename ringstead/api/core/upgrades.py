@@ -62,7 +62,7 @@ class Upgrades:
 
 
 class _Stream:
-    """As much of `trio.SocketStream` as Hypercorn uses."""
+    """A client's socket, with as much of `trio.SocketStream` as Hypercorn uses."""
 
     def __init__(self, wire: ClientSocket) -> None:
         self._wire = wire

@@ -116,7 +116,10 @@ def _state(name: str) -> Json:
 
 
 def _view(server: ServerSummary, nics: list[Json], volumes: list[VolumeRecord]) -> Json:
-    """Its DNS names are its addresses: Ansible's inventory skips an instance that has none."""
+    """Describe a server as an instance.
+
+    Its DNS names are its addresses: Ansible's inventory skips an instance that has none.
+    """
     record, instance_id = server.record, ec2_id("i", server.record.id)
     addresses = {each.floating: each.address for each in reversed(server.addresses) if "." in each.address}
     first = next(iter(nics), {})
@@ -185,7 +188,7 @@ async def _describe(call: Call, given: Fields) -> Json:
 
 
 def _fixed_attributes(server: ServerSummary, view: Json) -> Json:
-    """Those that this API can't change."""
+    """Return the attributes of an instance that this API can't change."""
     return {
         **dict.fromkeys(("disableApiTermination", "disableApiStop"), bool(server.record.locked_by)),
         **{name: view[name] for name in ("ebsOptimized", "sourceDestCheck")},

@@ -79,7 +79,7 @@ async def _import(call: Call, given: Fields) -> Json:
 
 @actions.add("DeleteKeyPair", Rule.MEMBER, "KeyName KeyPairId")
 async def _delete(call: Call, given: Fields) -> Json:
-    """As at AWS, one that is not there is no error."""
+    """Delete a key pair. As at AWS, one that is not there is no error."""
     key, value = ("keyPairId", given.text("KeyPairId")) if "KeyPairId" in given else ("keyName", given.text("KeyName"))
     for record, view in await _load(call):
         if view[key] == value:

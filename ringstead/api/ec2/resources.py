@@ -137,7 +137,10 @@ def named_tags(given: Fields) -> dict[str, str]:
 
 
 def for_root_disk(tags: Mapping[str, str]) -> dict[str, str]:
-    """As its server's metadata have them. The bare ROOT_TAG stays, since Terraform deletes old tags first."""
+    """Return a root disk's tags as its server's metadata have them.
+
+    The bare ROOT_TAG stays, since Terraform deletes old tags first.
+    """
     return {ROOT_TAG: "", **{ROOT_TAG + key: value for key, value in tags.items()}} if tags else {}
 
 

@@ -147,7 +147,7 @@ async def _create(call: Call, given: Fields) -> Json:
 
 @actions.add("DeleteTags", Rule.MEMBER, "ResourceId Tag")
 async def _delete(call: Call, given: Fields) -> Json:
-    """Without tags, all. A tag with a value goes only if it has that value."""
+    """Delete the named tags, or else all. A tag with a value goes only if it has that value."""
     named = {tag.only("Key", "Value").text("Key"): tag for tag in given.parts("Tag")}
 
     def goes(key: str, value: str) -> bool:

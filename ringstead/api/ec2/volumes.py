@@ -144,7 +144,7 @@ async def wanted_type(call: Call, given: Fields) -> str:
 
 
 async def wanted_snapshot(call: Call, given: Fields) -> str:
-    """Its record's ID; empty if none is named."""
+    """Return the ID of the named snapshot's record; empty if none is named."""
     return (await SNAPSHOTS.find(call, given.text("SnapshotId")))[0].id if "SnapshotId" in given else ""
 
 
@@ -177,7 +177,7 @@ async def _create(call: Call, given: Fields) -> Json:
 
 @actions.add("DeleteVolume", Rule.MEMBER, "VolumeId")
 async def _delete(call: Call, given: Fields) -> Json:
-    """At AWS snapshots outlive their volume. Here they can't, so a volume that has some stays."""
+    """Delete a detached volume. At AWS snapshots outlive their volume. Here they can't, so a volume that has some stays."""
     record, view = await _named(call, given)
     if record.server_id:
         raise ApiError(400, f"{view['volumeId']} is attached; detach it first", "VolumeInUse")

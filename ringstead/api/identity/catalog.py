@@ -57,7 +57,7 @@ def built_in(call: Call) -> stored.BuiltIn:
 
 
 def own_types(call: Call) -> set[str]:
-    """They are also the IDs of the cluster's own services."""
+    """Return the types of the cluster's own services. They are also their IDs."""
     return {one.type for one in _services(call)}
 
 
@@ -95,7 +95,7 @@ async def _current(call: Call) -> stored.Catalog:
 
 
 def catalog(call: Call, project: str, user_id: str = "", entries: stored.Catalog = _NO_ENTRIES) -> list[Json]:
-    """As a token for that project has it. Without a project, the endpoints that need one are left out."""
+    """Return the catalog as a token for that project has it. Without a project, the endpoints that need one are left out."""
     whole = _whole(call, entries)
     shown: dict[str, Json] = {
         one.id: {"id": one.id, "type": one.type, "name": one.name, "endpoints": []}

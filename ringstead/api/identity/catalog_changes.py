@@ -44,7 +44,7 @@ def _refuse_built_in(call: Call, key: str) -> str:
 
 
 def _given(fields: Fields, *names: str) -> dict[str, Any]:
-    """Those of the named texts that the body has, with `description` and `enabled`. null clears a text."""
+    """Return those of the named texts that the body has, with `description` and `enabled`. null clears a text."""
     texts = {name: fields.text(name, "", chars_max=LONG_TEXT_CHARS_MAX) for name in names if name in fields}
     return common_fields(fields) | texts
 

@@ -166,7 +166,10 @@ def is_set(call: Call, name: str) -> bool:
 
 
 def common_fields(fields: Fields) -> dict[str, Any]:
-    """Those of `description` and `enabled` that a body has. Keystone's `options` are refused if one is switched on."""
+    """Return `description` and `enabled`, as far as a body has them.
+
+    Keystone's `options` are refused if one is switched on.
+    """
     for name, value in fields.part("options", required=False).values.items():
         if value:
             raise fields.wrong(f"options.{short(name)}", "is not supported; leave it out")

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 def ldap_users(config: ApiConfig, identity: Identity) -> LdapUsers | None:
-    """None if there is no server; its client is then not even imported. Raises ConfigError."""
+    """Return the users of the LDAP server.
+
+    Without one it is None, and the client is not even imported. Raises ConfigError.
+    """
     if not config.ldap_url:
         return None
     from proxy.identity.ldap import LdapServer, LdapUsers

@@ -61,7 +61,10 @@ async def _named(call: Call) -> Trust:
 
 
 async def _usable(call: Call) -> Trust:
-    """As in Keystone, a trust that gives no more tokens is still listed, but not shown."""
+    """Return the named trust, or answer 404 if it is used up or expired.
+
+    As in Keystone, a trust that gives no more tokens is still listed, but not shown.
+    """
     trust = await _named(call)
     if trust.has_expired(call.backend.identity.clock()) or trust.remaining_uses == 0:
         raise ApiError(404, "this trust has expired or is used up")

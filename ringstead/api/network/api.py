@@ -100,7 +100,7 @@ async def show_extension(call: Call) -> Json:
 
 @routes.get("/v2.0/agents", Rule.READER)
 async def list_agents(call: Call) -> Json:
-    """None: the controller configures the hosts itself."""
+    """List no agents: the controller configures the hosts itself."""
     return {"agents": []}
 
 
@@ -117,7 +117,7 @@ async def list_providers(call: Call) -> Json:
 
 @routes.get("/v2.0/availability_zones", Rule.READER)
 async def list_zones(call: Call) -> Json:
-    """None to choose from: a network spans all zones."""
+    """List no zones to choose from: a network spans all zones."""
     return {"availability_zones": []}
 
 

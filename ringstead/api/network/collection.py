@@ -200,7 +200,7 @@ def notes_of(body: Fields) -> Notes:
 
 
 def update_notes(call: Call, body: Fields) -> Notes:
-    """Like `notes_of`, for an update, which If-Match can tie to a revision."""
+    """Read the notes like `notes_of`, for an update, which If-Match can tie to a revision."""
     return replace(notes_of(body), if_revision=_if_revision(call))
 
 
@@ -213,12 +213,12 @@ def _if_revision(call: Call) -> int | None:
 
 
 def given_text(body: Fields, name: str) -> str | None:
-    """None if it is absent; null is the empty text."""
+    """Read a text of the body; None if it is absent. null is the empty text."""
     return body.text(name, "") if name in body else None
 
 
 def given_flag(body: Fields, name: str) -> bool | None:
-    """None if it is absent or null."""
+    """Read a flag of the body; None if it is absent or null."""
     return None if body.values.get(name) is None else body.flag(name)
 
 

@@ -53,7 +53,7 @@ def _fixed_address(body: Fields) -> str:
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_floating_ip(call: Call) -> Json:
-    """If it can't be attached to the port that is named, it is not created."""
+    """Create a floating IP. If it can't be attached to the port that is named, it is not created."""
     body = await FLOATING_IPS.body(call)
     body.only("floating_network_id", "floating_ip_address", "subnet_id", "port_id", "fixed_ip_address", *OWNER, *NOTES)
     create = routers.CreateFloatingIp(
@@ -79,5 +79,5 @@ async def update_floating_ip(call: Call) -> Json:
 
 @routes.delete("/{floatingip}", Rule.MEMBER, 204)
 async def delete_floating_ip(call: Call) -> None:
-    """Also one that is attached or has port forwardings."""
+    """Delete a floating IP, also one that is attached or has port forwardings."""
     await call.ask(routers.DeleteFloatingIp(*key_of(await FLOATING_IPS.find(call)), detach=True))

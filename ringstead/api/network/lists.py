@@ -40,7 +40,7 @@ def neutron_listing(call: Call, name: str, items: list[Json], *no_filters: str) 
 
 
 def selected(call: Call, item: Json) -> Json:
-    """With just the fields that the query names, if it names any."""
+    """Return the item with just the fields that the query names, if it names any."""
     return _selected(call, [item])[0]
 
 
@@ -70,7 +70,7 @@ def _matching(call: Call, items: list[Json], no_filters: tuple[str, ...]) -> lis
 
 
 def _time(text: str) -> str:
-    """As items have it, so that texts can be compared."""
+    """Spell a time as items have it, so that texts can be compared."""
     try:
         moment = datetime.fromisoformat(text)
         return time_z(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp())

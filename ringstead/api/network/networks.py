@@ -60,7 +60,7 @@ async def create_network(call: Call) -> Json:
 async def _create_together(
     call: Call, requests: list[networks.CreateProjectNetwork | networks.CreateNetwork]
 ) -> list[NetworkDetails]:
-    """In the order of the requests."""
+    """Create the networks with one request, and return them in the order of the requests."""
     provided = tuple(each for each in requests if isinstance(each, networks.CreateNetwork))
     allocated = tuple(each for each in requests if isinstance(each, networks.CreateProjectNetwork))
     made = await call.ask(CreateNetworks(requests[0].project, provided, allocated))
@@ -101,7 +101,7 @@ def _provided(body: Fields, kind: str) -> NewNetwork:
 
 @routes.put("/{network}", Rule.MEMBER)
 async def update_network(call: Call) -> Json:
-    """Its protection and its VLAN stay."""
+    """Change a network. Its protection and its VLAN stay."""
     item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL, "qos_policy_id", "mtu", "admin_state_up")
     shared, external = given_flag(body, "shared"), given_flag(body, EXTERNAL)
     name, policy = given_text(body, "name"), given_text(body, "qos_policy_id")

@@ -59,7 +59,10 @@ async def _read_policies(call: Call, wanted: Wanted) -> list[Json]:
 
 
 async def _read_limits(call: Call, wanted: Wanted) -> list[Json]:
-    """As in Neutron, a rule names its policy only inside it. openstacksdk takes a rule that does for another."""
+    """List a policy's rules.
+
+    As in Neutron, a rule names its policy only inside it. openstacksdk takes a rule that does for another.
+    """
     rules = (await POLICIES.find(call))["rules"]
     return [{name: value for name, value in rule.items() if name != "qos_policy_id"} for rule in rules]
 

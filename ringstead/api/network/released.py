@@ -22,7 +22,7 @@ _REFUSALS: Final = (403, 404, 409)
 
 @asynccontextmanager
 async def released_status(call: Call, *new_values: object, status: int = 400) -> AsyncIterator[None]:
-    """If one of these values is given, and the cluster has no libvirt hosts, a refusal in the block has this status."""
+    """Give a refusal in the block this status, if one of these values is given and the cluster has no libvirt hosts."""
     try:
         yield
     except (ApiError, ServiceError) as error:

@@ -139,7 +139,7 @@ async def delete_router(call: Call) -> None:
 
 @routes.put("/{router}/add_router_interface", Rule.MEMBER)
 async def add_interface(call: Call) -> Json:
-    """With a subnet's gateway address, or with a port's addresses."""
+    """Connect a router to a subnet with its gateway address, or with a port's addresses."""
     router, body = await ROUTERS.find(call), (await call.body()).only("subnet_id", "port_id")
     if port_id := body.text("port_id", ""):
         body.only("port_id")

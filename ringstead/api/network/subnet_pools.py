@@ -61,7 +61,7 @@ def _settings(body: Fields) -> PoolSettings:
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_pool(call: Call) -> Json:
-    """Its prefixes are merged where they touch."""
+    """Create a subnet pool. Its prefixes are merged where they touch."""
     body = (await SUBNET_POOLS.body(call)).only("shared", *_WRITABLE, *OWNER, *NOTES)
     name, shared = body.text("name", ""), body.flag("shared", False)
     made = await call.ask(

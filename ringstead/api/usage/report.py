@@ -45,7 +45,10 @@ class ProjectUsage:
 
 
 def parse_period(start: str, end: str, now_s: float) -> Period:
-    """Without `end` until now; without `start` from the first day of the end's month. Raises ValueError."""
+    """Parse a report's period.
+
+    Without `end` it lasts until now; without `start` it begins with the end's month. Raises ValueError.
+    """
     end_s = _parse_time(end) if end.strip() else now_s
     start_s = _parse_time(start.strip() or f"{datetime.fromtimestamp(max(0, end_s - 0.001), UTC):%Y-%m}")
     if start_s >= end_s:

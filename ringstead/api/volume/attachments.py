@@ -100,7 +100,10 @@ async def _complete(call: Call) -> None:
 
 @routes.delete("/{attachment}", Rule.MEMBER, since=_SINCE)
 async def _delete(call: Call) -> Json:
-    """As in Cinder, users cannot take a volume from a server this way."""
+    """Delete an attachment that only reserves its volume.
+
+    As in Cinder, users cannot take a volume from a server this way.
+    """
     volume, view = await _find(call)
     if view["status"] != "reserved":
         raise ApiError(409, f"server {view['instance']} uses the volume; detach it through Compute")

@@ -46,7 +46,7 @@ def notes_of(body: Fields) -> Notes:
 
 
 def new_notes(body: Fields) -> Notes:
-    """Like `notes_of`, for something new, which needs no name."""
+    """Read the notes like `notes_of`, for something new, which needs no name."""
     notes = notes_of(body)
     return replace(notes, name=notes.name or "")
 
@@ -60,7 +60,7 @@ async def reset_or_deletion(call: Call) -> str | None:
 
 
 def since(call: Call, minor: int, **fields: object) -> Json:
-    """These fields from microversion 3.`minor` on, and none before."""
+    """Return these fields from microversion 3.`minor` on, and none before."""
     return fields if call.version >= (3, minor) else {}
 
 
@@ -119,7 +119,10 @@ def _matching(call: Call, views: list[Json], filters: tuple[str, ...], inexact: 
 
 
 def paged(call: Call, name: str, items: list[Json]) -> Json:
-    """As in Cinder, a full page links to the next one even if that is empty, and `limit=0` gives nothing."""
+    """Return one page of the items.
+
+    As in Cinder, a full page links to the next one even if that is empty, and `limit=0` gives nothing.
+    """
     limit = min(call.query.integer("limit", PAGE_ITEMS_MAX), PAGE_ITEMS_MAX)
     found = page(call, items).items[:limit]
     if not found or len(found) < limit:

@@ -84,7 +84,7 @@ def _full_view(call: Call, snapshot: _Snapshot) -> Json:
 
 
 def _read_view(call: Call, snapshot: _Snapshot) -> Json:
-    """With the fields that Cinder's extensions add only when a snapshot is shown or listed in detail."""
+    """Return a snapshot with the fields that Cinder's extensions add only when it is shown or listed in detail."""
     return _full_view(call, snapshot) | {
         "os-extended-snapshot-attributes:project_id": snapshot.project,
         "os-extended-snapshot-attributes:progress": "0%" if snapshot.status == "creating" else "100%",

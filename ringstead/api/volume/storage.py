@@ -190,7 +190,7 @@ async def _show_host(call: Call) -> Json:
 @routes.get("/os-volume-transfer", Rule.READER)
 @routes.get("/os-volume-transfer/detail", Rule.READER)
 async def _list_transfers(call: Call) -> Json:
-    """None can be created. Horizon lists no volumes without this list."""
+    """List no transfers, since none can be created. Horizon lists no volumes without this list."""
     return {"transfers": []}
 
 
@@ -204,7 +204,7 @@ async def _list_filters(call: Call) -> Json:
 @routes.get("/groups", Rule.READER)
 @routes.get("/groups/detail", Rule.READER)
 async def _list_groups(call: Call) -> Json:
-    """None can be created. Horizon asks for groups wherever the microversion has them."""
+    """List no groups, since none can be created. Horizon asks for groups wherever the microversion has them."""
     return {"groups": []}
 
 

@@ -67,7 +67,7 @@ routes = Routes("/volumes")
 
 
 def device_path(volume: VolumeRecord) -> str | None:
-    """Where a Linux guest has it, if that is known."""
+    """Return the volume's path in a Linux guest, if that is known."""
     return f"/dev/{volume.device}" if volume.device else None
 
 
@@ -133,7 +133,7 @@ def _service_id(pool_id: str) -> str | None:
 
 
 def _read_view(call: Call, volume: VolumeDetails) -> Json:
-    """With the fields that Cinder's extensions add only when a volume is shown or listed."""
+    """Return a volume with the fields that Cinder's extensions add only when it is shown or listed."""
     record = volume.record
     view = _view(call, volume) | {"os-vol-tenant-attr:tenant_id": record.project}
     if described := image_metadata(record):
@@ -247,7 +247,10 @@ def _etag(metadata: Mapping[str, str]) -> str:
 
 
 async def _change_metadata(call: Call, labels: Labels) -> Mapping[str, str]:
-    """From 3.15 on, `If-Match` keeps a change that somebody else has made meanwhile from being lost."""
+    """Change a volume's metadata.
+
+    From 3.15 on, `If-Match` keeps a change that somebody else has made meanwhile from being lost.
+    """
     volume, condition = (await find_volume(call)).record, call.request.headers.get("if-match", "*").strip()
     is_conditional = call.version >= (3, 15) and condition != "*"
     changed = ApiError(412, "the metadata have changed since that Etag; read them again")

@@ -17,7 +17,7 @@ _COMMON: Final = frozenset({"as_json", "config", "data"})
 
 
 def audit_commands() -> None:
-    """From now on, record this process's commands that change a cluster."""
+    """Record this process's commands that change a cluster, from now on."""
     click.Command.context_class = AuditedContext
 
 

@@ -68,7 +68,7 @@ def run_recorded(
 
 
 def _exit_code(error: BaseException) -> int | None:
-    """None: the command was interrupted."""
+    """Return the exit code that an error leads to; None if the command was interrupted."""
     if isinstance(error, (KeyboardInterrupt, click.Abort, BrokenPipeError)):
         return None
     code = (error.code or 0) if isinstance(error, SystemExit) else getattr(error, "exit_code", 1)

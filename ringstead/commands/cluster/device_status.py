@@ -65,7 +65,7 @@ class DeviceStatus:
 
     @property
     def well(self) -> bool:
-        """It is up and takes writes. (One that is being filled does, and is on its way.)"""
+        """Whether it is up and takes writes. One that is being filled does, and is on its way."""
         return self.up and not self.fenced and not self.full
 
     @property

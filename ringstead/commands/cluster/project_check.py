@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 async def check_project(store: ObjectStore, project: str) -> None:
-    """Raises UsageError unless the project has an account or a user."""
+    """Check that the project has an account or a user. Raises UsageError."""
     from proxy.identity.user_store import UserStore
 
     if not (0 < len(project) <= 256 and project.isprintable()) or (

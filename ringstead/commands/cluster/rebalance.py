@@ -216,7 +216,7 @@ def _begin(home: RingHome, step: NextStep, planned: MovePreview, rate: str | Non
 
 
 def _give_services(home: RingHome) -> None:
-    """On one machine: have the services of new devices up before anybody writes to them."""
+    """Start the services of new devices on a one-machine cluster, before anybody writes to them."""
     from ringstead.one_machine.device_changes import start_new_services
 
     if home.directory is not None:

@@ -35,7 +35,7 @@ class RingHome:
     """The directory of a one-machine cluster."""
 
     def require_topology_file(self) -> None:
-        """Raises UsageError on a node, whose rings are made from the cluster's list of nodes."""
+        """Refuse on a node, whose rings are made from the cluster's list of nodes. Raises UsageError."""
         if DataDirectory(self.settings.ring_file.parent).member_file.exists():
             raise UsageError(
                 "this cluster's ring follows its nodes; use `ringstead node plan` and `ringstead node apply`"

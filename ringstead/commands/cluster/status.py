@@ -216,7 +216,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
 
 
 def _controller_figures(ask_process: _Ask) -> dict[str, Any]:
-    """With `role` where its database is replicated; a standby has nothing else."""
+    """Return the controller's statistics, with `role` where its database is replicated. A standby has nothing else."""
     figures = ask_process("controller", "statistics")
     role = ask_process("controller", "controller.role") if figures else {}
     if "active" not in role:

@@ -130,7 +130,7 @@ def _first_release_for(number: int) -> str:
 
 
 def _format_of_stopped(path: Path) -> int:
-    """Raises DeviceError unless this is a device that no process serves."""
+    """Return a device's data format. Raises DeviceError unless it is a device that no process serves."""
     old_format.check_stopped(path)
     old_format.mark_if_format_1(path)
     return old_format.format_of(path)

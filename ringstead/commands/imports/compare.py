@@ -93,7 +93,7 @@ class Step:
 
     @property
     def undoes_rule(self) -> bool:
-        """It restores what a lifecycle rule deleted, or removes a rule's delete marker."""
+        """Whether it restores what a lifecycle rule deleted, or removes a rule's delete marker."""
         return bool(self.receipt) or (
             self.verdict is KeyVerdict.OBSOLETE and self.here is not None and not self.here.etag
         )

@@ -255,7 +255,7 @@ def finish(buckets: Sequence[str], force: bool, data: Path, config: Path | None)
 
 
 def _choices(options: dict[str, Any]) -> Choices:
-    """Raises UsageError."""
+    """Turn the command's options into checked choices. Raises UsageError."""
     from ringstead.commands.imports.hidden import read_key_list
     from ringstead.commands.imports.minio.drives import check_drives
     from ringstead.commands.imports.object_acls import OBJECT_ACLS

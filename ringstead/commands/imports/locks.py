@@ -37,12 +37,12 @@ class Locks:
 
     @property
     def note(self) -> str:
-        """As `memory` keeps them."""
+        """The locks as the text that `memory` keeps."""
         return f"{'hold' if self.hold else 'free'} {self.mode} {self.until}"
 
 
 def locks_of(answer: Mapping[str, Any]) -> Locks:
-    """From a GET or HEAD. A retention that is over is left out: S3 refuses to set one."""
+    """Read the locks from a GET or HEAD. A retention that is over is left out: S3 refuses to set one."""
     hold, until = answer.get("ObjectLockLegalHoldStatus") == "ON", answer.get("ObjectLockRetainUntilDate")
     if not answer.get("ObjectLockMode") or until is None or until <= datetime.now(UTC):
         return Locks(hold=hold)

@@ -81,7 +81,10 @@ class Memory:
         return None if row is None else str(row[0])
 
     def begin_bucket(self, bucket: str, source: str, empty: bool) -> None:
-        """From now on the import writes to this bucket. What it knew of one that was deleted since is forgotten."""
+        """Note that the import writes to this bucket from now on.
+
+        What it knew of one that was deleted since is forgotten.
+        """
         if empty:
             for table in ("objects", "versions", "settings", "receipts", "acls"):
                 self._run(f"DELETE FROM {table} WHERE bucket = ?", bucket)

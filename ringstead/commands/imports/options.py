@@ -35,7 +35,7 @@ state_option = click.option(
 
 
 def state_file(source_url: str, target_url: str) -> Path:
-    """Where the import between these two servers keeps its notes."""
+    """Return the file in which the import between these two servers keeps its notes."""
     home = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
     name = hashlib.sha256(f"{source_url} {target_url}".encode()).hexdigest()[:16]
     return home / "ringstead" / f"import-{name}.db"

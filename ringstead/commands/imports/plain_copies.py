@@ -34,7 +34,7 @@ class Obstacle(NamedTuple):
 
     @property
     def reason(self) -> str:
-        """As it is reported."""
+        """The reason as it is reported."""
         return f"{STAYS}: {self.cause}"
 
 

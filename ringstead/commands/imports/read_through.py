@@ -90,7 +90,7 @@ class Migrations:
         return [settings for settings in found if settings.source or settings.migrated]
 
     def source_url(self, settings: ContainerSettings) -> str:
-        """Where a bucket reads from; empty if its migration is finished."""
+        """Return the URL that a bucket reads from; empty if its migration is finished."""
         if not settings.source:
             return ""
         source = unseal(settings.source, self._key, settings.account, settings.container)
@@ -141,7 +141,7 @@ class Migrations:
 
 @asynccontextmanager
 async def open_migrations(config: ProxyConfig) -> AsyncIterator[Migrations]:
-    """Those of a running cluster. Raises ClusterDown."""
+    """Connect to a running cluster, and yield its read-through migrations. Raises ClusterDown."""
     async with open_cluster(config) as cluster:
         if not any(replica.reachable for replica in cluster.replicas.values()):
             raise ClusterDown("no device answers; is the cluster running? (`ringstead up`)")

@@ -104,14 +104,14 @@ def print_remarks(plans: Sequence[BucketPlan], accepted: bool = False) -> None:
 
 
 def missing_options(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: Collection[str]) -> list[str]:
-    """Those that a loss needs, and that are not given."""
+    """Return the options that would accept a loss, and that are not given."""
     given = {f"--{name.replace('_', '-')}" for name, value in options.items() if value is True}
     given |= {f"--skip-setting {name}" for name in skipped}
     return sorted({loss.option for plan in plans for loss in plan.losses} - given)
 
 
 def check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: Collection[str]) -> None:
-    """Raises UsageError for what would be lost without an option that accepts it."""
+    """Refuse an import that would lose something without an option that accepts it. Raises UsageError."""
     if missing := missing_options(plans, options, skipped):
         raise UsageError(f"nothing was copied: some things cannot be imported; to skip them, add {' '.join(missing)}")
 

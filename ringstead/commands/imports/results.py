@@ -54,11 +54,11 @@ class Refusals:
         self._in_a_row = 0
 
     def reset(self) -> None:
-        """It took one."""
+        """Note that Ringstead took an object."""
         self._in_a_row = 0
 
     def add(self, failure: Failure) -> None:
-        """It did not take one. Raises RingsteadError."""
+        """Count an object that Ringstead did not take. Raises RingsteadError after too many in a row."""
         self._in_a_row += failure.again
         if self._in_a_row >= REFUSED_MAX:
             raise RingsteadError(f"stopped, because Ringstead keeps refusing objects: {failure}")

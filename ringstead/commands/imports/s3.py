@@ -66,13 +66,13 @@ class _Report:
         self._lock = threading.Lock()
 
     def copied(self, pair: Pair, version: Listed) -> None:
-        """As Report."""
+        """Count a version that is now in Ringstead."""
         with self._lock:
             self._result.copied += 1
             self._result.copied_bytes += version.size_bytes
 
     def vanished(self, pair: Pair, key: str) -> None:
-        """As Report."""
+        """Count a key that was deleted at the source before it could be copied."""
         with self._lock:
             self._result.vanished += 1
 
@@ -82,7 +82,7 @@ class _Report:
             self._result.deleted += 1
 
     def failed(self, job: Job, reason: str, unreadable: bool = False) -> None:
-        """As Report."""
+        """Record a version that could not be copied."""
         with self._lock:
             version = job.version.version_id if job.version else ""
             self._result.failed.append(Failed(job.pair.source, job.listed.key, reason, unreadable, version))

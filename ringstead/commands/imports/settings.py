@@ -270,7 +270,7 @@ def _obstacle(name: str, value: Value, document: bytes) -> str:
 
 
 def _translated(name: str, value: Value, renamed: Mapping[str, str]) -> Value:
-    """With the names that buckets and keys have in Ringstead."""
+    """Return a bucket's setting with the names that buckets and keys have in Ringstead."""
 
     def arns(text: str) -> str:
         return re.sub(rf"(?<={_ARN})[\w.-]+", lambda match: renamed.get(match[0], match[0]), text)
@@ -293,7 +293,7 @@ def _translated(name: str, value: Value, renamed: Mapping[str, str]) -> Value:
 
 
 def _sorted(value: Any) -> Any:
-    """With every list in order: MinIO gives a policy's actions and a bucket's tags in another order each time."""
+    """Sort every list in the value: MinIO gives a policy's actions and a bucket's tags in another order each time."""
     if isinstance(value, dict):
         return {name: _sorted(part) for name, part in value.items()}
     return sorted(map(_sorted, value), key=repr) if isinstance(value, list) else value

@@ -155,7 +155,7 @@ def choose_buckets(
 
 
 def check_bucket_names(pairs: Sequence[Pair]) -> None:
-    """Raises UsageError for names that Ringstead refuses."""
+    """Check that Ringstead takes the targets' names. Raises UsageError."""
     refused = []
     for pair in pairs:
         try:
@@ -452,7 +452,7 @@ class Survey:
                 plan.losses.append(Loss("object-lock: it needs versioning", f"{SKIP_SETTING} object-lock"))
 
     def _storage_classes(self) -> list[str]:
-        """Those that have a storage policy in Ringstead. Raises S3Failure."""
+        """Return the storage classes that have a storage policy in Ringstead. Raises S3Failure."""
         headers = self._target.ask("list_buckets", AS_IMPORT)["ResponseMetadata"]["HTTPHeaders"]
         return str(headers.get(IMPORT.decode(), "")).split(",")
 

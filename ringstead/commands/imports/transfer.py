@@ -83,13 +83,13 @@ class Report(Protocol):
     """Hears how each object ended."""
 
     def copied(self, pair: Pair, version: Listed) -> None:
-        """It is in Ringstead."""
+        """Note that a version is in Ringstead."""
 
     def vanished(self, pair: Pair, key: str) -> None:
-        """It was deleted at the source before it could be copied."""
+        """Note that a key was deleted at the source before it could be copied."""
 
     def failed(self, job: Job, reason: str, unreadable: bool = False) -> None:
-        """It is not in Ringstead. Unreadable: the source does not give it to these keys."""
+        """Note that a version is not in Ringstead. `unreadable`: the source does not give it to these keys."""
 
 
 @dataclass
@@ -113,7 +113,7 @@ class Job:
 
     @property
     def delete_marker(self) -> bool:
-        """It has no bytes to copy."""
+        """Whether it is a delete marker, which has no bytes to copy."""
         return self.version is not None and self.version.delete_marker
 
     @property
@@ -240,7 +240,7 @@ class Transfer:
         return version, _etag(stored)
 
     def _arrived(self, job: Job, version: Listed, etag: str) -> bool:
-        """It is stored already: by an attempt whose answer was lost, or by a client's read."""
+        """Whether the version is stored already: by an attempt whose answer was lost, or by a client's read."""
         if job.version is not None:
             return True  # its only condition is that its id is free
         page = self._target.ask("list_objects_v2", AS_IMPORT, Bucket=job.pair.target, Prefix=version.key, MaxKeys=1)
@@ -505,7 +505,7 @@ class _Body(Body):
 
 
 def ranges(size_bytes: int) -> list[tuple[int, int]]:
-    """Where to cut an object whose parts are not known: at most as many pieces as an upload may have."""
+    """Cut an object whose parts are not known into byte ranges: at most as many as an upload may have."""
     part_bytes = max(PART_BYTES_MIN, -(-size_bytes // PARTS_MAX))
     return [(start, min(start + part_bytes, size_bytes)) for start in range(0, size_bytes, part_bytes)]
 
@@ -517,7 +517,7 @@ def composite(etags: Sequence[str]) -> str:
 
 
 def kept_headers(raw: Mapping[str, str]) -> dict[str, str]:
-    """Those of a response that belong to the object, as text: Python's HTTP client reads UTF-8 as Latin-1."""
+    """Return the headers of a response that belong to the object, as text: Python's HTTP client reads UTF-8 as Latin-1."""
     kept = {}
     for name, value in raw.items():
         if name in _KEPT or name.startswith("x-amz-meta-"):

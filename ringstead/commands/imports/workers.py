@@ -116,7 +116,7 @@ def cleaned_up(workers: Workers) -> Iterator[None]:
 
 
 class Limit:
-    """So many bytes a second for all threads together; None for no limit."""
+    """A limit on the bytes a second of all threads together; None for no limit."""
 
     def __init__(self, bytes_per_s: float | None, stop: threading.Event) -> None:
         self._bytes_per_s = bytes_per_s
@@ -137,7 +137,7 @@ class Limit:
 
 @dataclass(frozen=True, slots=True)
 class Amount:
-    """So many objects with so many bytes."""
+    """A number of objects and their bytes."""
 
     objects: int
     size_bytes: int
@@ -157,7 +157,7 @@ class Progress:
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def add(self, objects: int = 0, size_bytes: int = 0) -> None:
-        """So much more is done (or less, where something has to be done again)."""
+        """Count so much more as done, or less where something has to be done again."""
         with self._lock:
             self._done = Amount(self._done.objects + objects, self._done.size_bytes + size_bytes)
 

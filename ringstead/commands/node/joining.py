@@ -301,7 +301,10 @@ def _invite(node: Node, replaces: int, *, keeps: bool = False) -> Token:
 def _join_command(
     token: Token, zone: str, like: Node | None, *, controller: bool = False, no_start: bool = False
 ) -> str:
-    """If `like` is a host, the new machine becomes one with the same bridges."""
+    """Return the command that a new machine runs to join.
+
+    If `like` is a host, the new machine becomes one with the same bridges.
+    """
     options = ""
     if like is not None and like.settings.config.run_compute:
         options = " --compute" + "".join(f" --bridge {name}" for name in like.compute().bridges)

@@ -183,7 +183,10 @@ class _Maintenance:
             raise RingsteadError(f"{self.member.name} cannot go into maintenance, and nothing was changed: {why}")
 
     def hand_over(self) -> None:
-        """Before any server moves, because a change of controller interrupts migrations."""
+        """Let another controller take over.
+
+        Call it before any server moves, because a change of controller interrupts migrations.
+        """
         own, others = self._controllers()
         if own and own.failover == "automatic" and any(one.failover == "automatic" for one in others):
             self.wait(self._why_still_active)

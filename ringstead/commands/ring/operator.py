@@ -141,7 +141,7 @@ class RingGroup(Group):
 
 
 def _first_word(args: Sequence[str]) -> int | None:
-    """Where the first argument is that is no option (nor the value of one)."""
+    """Return the index of the first argument that is neither an option nor the value of one."""
     place = 0
     while place < len(args):
         if args[place] in ("-f", "--file"):

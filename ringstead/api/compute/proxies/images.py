@@ -102,7 +102,10 @@ async def _metadata(call: Call) -> Mapping[str, str]:
 
 
 async def _change_metadata(call: Call, labels: Labels) -> Mapping[str, str]:
-    """As a patch of the Image API, so that its checks hold and properties such as the firmware take effect."""
+    """Change an image's metadata by a patch of the Image API.
+
+    So its checks hold, and properties such as the firmware take effect.
+    """
     if reserved := labels.metadata.keys() & {*WRITABLE, *READ_ONLY}:
         raise ApiError(400, f"{min(reserved)} is a field of the image, and can't be a key of its metadata")
 

@@ -185,7 +185,7 @@ async def _quota_form(visit: Visit) -> Form:
 
 @routes.action("/projects/quota", "Set quotas", ADMIN, form=_quota_form)
 async def set_quota(visit: Visit) -> Done:
-    """Only what was edited is set: the form shows sizes rounded."""
+    """Set the limits that were edited, and no others: the form shows sizes rounded."""
     name = visit.exact("project")
     sent = [one for one in await _limits(visit) if visit.all(one.name)]  # an older node's form has fewer fields
     edited = [one for one in sent if visit.text(one.name, "") != one.text(one.most)]
@@ -206,7 +206,7 @@ async def set_quota(visit: Visit) -> Done:
 
 
 async def require_projects(visit: Visit, projects: Iterable[str], field: str) -> None:
-    """Raises Refused unless all the projects that a form's field names exist."""
+    """Check that all the projects that a form's field names exist. Raises Refused."""
     for project in set(projects).difference((await visit.backend.identity.registry(fresh=True)).projects):
         if not await visit.backend.identity.users.has_project(project):
             raise Refused(f"There is no project {project}.", field=field)

@@ -38,7 +38,7 @@ def naming_stopped_stacks(action: Action) -> Action:
 
 
 async def _scaling_stacks(visit: Visit) -> tuple[ScalingStack, ...] | None:
-    """None if the cluster's controller does not answer."""
+    """Return the stacks that scale by themselves; None if the cluster's controller does not answer."""
     if visit.backend.cloud is None and not visit.backend.has_cloud():
         return ()
     try:

@@ -172,7 +172,7 @@ async def _granted(visit: Visit) -> str:
 
 
 def _policy_text(visit: Visit) -> str:
-    """With its leading blank lines, so that the line numbers in errors match the editor's."""
+    """Return the form's policy with its leading blank lines, so that the line numbers in errors match the editor's."""
     return visit.exact("policy", "").lstrip("\ufeff").replace("\r\n", "\n").rstrip()
 
 

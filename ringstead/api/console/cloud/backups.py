@@ -190,7 +190,7 @@ async def _restore_form(visit: Visit) -> Form:
 
 
 def _disks(visit: Visit) -> tuple[str, ...]:
-    """To the service no disk means all, which is not what somebody wants who unchecks them."""
+    """Return the checked disks. It refuses none, which the service would take for all."""
     if not visit.all("disks"):
         raise Refused("Choose at least one disk.", field="disks")
     return tuple(visit.all("disks"))

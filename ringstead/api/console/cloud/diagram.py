@@ -70,7 +70,7 @@ def _balancer_thing(balancer: BalancerDetails) -> Thing:
 
 
 async def _servers(visit: Visit, project: str) -> dict[str, list[Thing]]:
-    """By the id of each of their networks, or under "" if they have no port. Sorted by name."""
+    """Return a project's servers by the id of each of their networks, or under "" if they have no port. Sorted by name."""
     floating: dict[str, list[str]] = {}
     for each in await visit.ask(ListFloatingIps(project)):
         floating.setdefault(each.record.port_id, []).append(each.record.name)

@@ -69,7 +69,7 @@ class Network:
 
 @dataclass(frozen=True, slots=True)
 class Router:
-    """With the ids of its external network, which may be empty, and of its inner ones."""
+    """A router to draw, with the ids of its external network, which may be empty, and of its inner ones."""
 
     thing: Thing
     outside: str
@@ -173,7 +173,7 @@ def _balanced(picture: Picture, balanced: Balanced, left: int, right: int, top: 
 
 
 def _rows(picture: Picture, things: Sequence[Thing], left: int, right: int, top: int) -> int:
-    """As many in a row as fit. Returns the lower edge."""
+    """Lay the things out in rows, with as many in each as fit. Returns the lower edge."""
     count = (right - left + _GAP) // (_BOX_WIDTH_MIN + _GAP)
     step, drawn, y = (right - left + _GAP) // count, things[:BOXES_MAX], top
     for start in range(0, len(drawn), count):

@@ -45,7 +45,7 @@ _ACTIONS: Final = tuple(f"{_ROUTERS}/{verb}" for verb in ("add-subnet", "remove-
 
 
 def router_state(router: RouterDetails) -> Badge:
-    """It is active only if its host or its agent has said so."""
+    """Return a router's badge. It is active only if its host or its agent has said so."""
     if router.starting:
         return Badge("starting", "busy")
     return Badge("not ready", "warn") if router.problem else Badge("active", "good")

@@ -103,7 +103,7 @@ def screen_routes(backend: Backend) -> list[BaseRoute]:
 
 @cache
 def _novnc() -> dict[str, bytes]:
-    """Its modules by their paths. Empty if the build could not download them (`make novnc`)."""
+    """Return noVNC's modules by their paths. Empty if the build could not download them (`make novnc`)."""
     folder = Path(__file__).parent.parent / "novnc"
     return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*.js")}
 

@@ -25,7 +25,10 @@ _STATES: Final = {
 def project_findings(
     servers: Iterable[ServerRecord], links: Mapping[str, PoolLink], parts: Mapping[str, DatabasePart] | None = None
 ) -> list[Finding]:
-    """At most one of each kind, the worst first. `parts` are those of database instances, by their ids."""
+    """Return the troubles of a project's servers: at most one of each kind, the worst first.
+
+    `parts` are those of database instances, by their ids.
+    """
     names: dict[str, list[str]] = {kind: [] for kind in _STATES}
     single = []
     needs_backups = False

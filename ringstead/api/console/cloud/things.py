@@ -85,7 +85,7 @@ def link(record: Owned, path: str) -> Link:
 
 
 def project_of(visit: Visit) -> str:
-    """That of the thing which the visit names, or else the visitor's."""
+    """Return the project of the thing that the visit names, or else the visitor's."""
     return visit.exact("project", visit.project)
 
 
@@ -95,7 +95,7 @@ def target(visit: Visit) -> tuple[str, str]:
 
 
 def shown(visit: Visit) -> tuple[str, str]:
-    """Like `target`, for a page, whose link may leave the project out."""
+    """Return name and project like `target`, for a page, whose link may leave the project out."""
     return visit.exact("name"), visit.exact("project", "" if visit.admin else visit.project)
 
 
@@ -157,7 +157,7 @@ def state_cell(state: Enum, task: TaskRecord | None) -> Cell:
 
 
 async def history(visit: Visit, record: Owned) -> Block:
-    """Its latest tasks, with those of its backups and volumes."""
+    """Return a table of the record's latest tasks, with those of its backups and volumes."""
     return Table(
         await visit.ask(ListHistory(record.id, record.project)),
         {
@@ -233,7 +233,7 @@ async def image_choices(visit: Visit) -> Choices:
 
 
 async def zone_choices(visit: Visit) -> Choices:
-    """With any zone first."""
+    """Return the zones to choose from, with "Any" first."""
     return {"": "Any"} | {one.zone: zone_label(one.zone) for one in await visit.ask(ListZones())}
 
 

@@ -60,7 +60,7 @@ class BackupSummaries:
         self._loading: dict[str, trio.Event] = {}
 
     async def get(self, project: str, load: Load) -> BackupSummary | None:
-        """None while there is no recent one."""
+        """Return the summary of a project's backups, and renew it in the background. None while there is no recent one."""
         known = self._known.get(project)
         small = known is not None and known.count is not None and known.count <= SMALL_COUNT_MAX
         if (small or not self._within(project, FRESH_S)) and project not in self._loading:

@@ -72,7 +72,7 @@ def _summary(name: str, values: Sequence[float | None], text: Callable[[float], 
 def _pieces(
     times_s: Sequence[float], values: Sequence[float | None], top: float, points_max: int
 ) -> list[tuple[str, str]]:
-    """In a box of 100 by 100. Where samples are merged, the peak stays."""
+    """Draw each unbroken stretch of the values in a box of 100 by 100. Where samples are merged, the peak stays."""
     step, span_s = -(-(len(values) - 1) // points_max) or 1, times_s[-1] - times_s[0] or 1
     merged = [
         ((times_s[at] - times_s[0]) / span_s, max((v for v in values[at : at + step] if v is not None), default=None))

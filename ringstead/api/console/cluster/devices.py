@@ -63,7 +63,7 @@ async def devices(visit: Visit) -> Page:
 
 
 def disk_table(visit: Visit, disks: Sequence[Disk], title: str = "") -> Table[Disk]:
-    """With their actions. Only a device's own machine can fence it."""
+    """Return a table of the disks with their actions. Only a device's own machine can fence it."""
 
     def offers(disk: Disk, path: str) -> bool:
         if path not in ("/devices/fence", "/devices/release"):

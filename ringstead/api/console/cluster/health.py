@@ -72,7 +72,7 @@ class HealthWatch:
             self._backend.cluster.background.start_soon(self._survey, self._running)
 
     async def result(self) -> tuple[Health | None, str]:
-        """After `begin`: the latest survey, and a sentence if it is not current."""
+        """Return the latest survey, and a sentence if it is not current. Call `begin` first."""
         if (running := self._running) is not None:
             with trio.move_on_at(self._began_s + WAIT_S_MAX):
                 await running.wait()

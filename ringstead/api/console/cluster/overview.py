@@ -164,7 +164,7 @@ def headline(verdict: HealthVerdict, *, has_concerns: bool) -> Notice:
 
 
 def _ring_headline(ring: RingHealth | None, findings: Sequence[Finding], verdict: HealthVerdict) -> Notice | None:
-    """If the disks on the ring are worse off than the objects."""
+    """Return a headline about the disks on the ring, if they are worse off than the objects."""
     states = {trouble.state for trouble in ring.troubles} if ring else set()
     text = next((text for state, text in ring_disks.HEADLINES.items() if state in states), "")
     level = max((finding.level for finding in findings), default=Level.WELL)
@@ -275,7 +275,7 @@ async def _project_storage(visit: Visit, parts: _Parts) -> None:
 
 
 async def cloud_quota(visit: Visit, project: str) -> QuotaDetails | None:
-    """None without a cloud, and for a project whose name is good for buckets only."""
+    """Return a project's quota in the cloud; None without a cloud, and if its name is good for buckets only."""
     if visit.backend.cloud is None:
         return None
     try:

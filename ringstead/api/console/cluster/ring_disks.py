@@ -37,7 +37,10 @@ _CONSOLE: Final = Caller("console", admin=True)
 
 
 async def ring_health(visit: Visit) -> RingHealth | None:
-    """None without a ring. Only administrators may see more of it than its headline."""
+    """Return the health of the disks on the ring; None without a ring.
+
+    Only administrators may see more of it than its headline.
+    """
     return await visit.shared(_cache).get("", lambda _: _ask(visit.backend))
 
 
@@ -55,7 +58,7 @@ def _cache(backend: Backend) -> Cache[RingHealth | None]:
 
 
 async def _ask(backend: Backend) -> RingHealth | None:
-    """Without an answer from this process's controller, the nodes may know."""
+    """Ask this process's controller for the health of the ring's disks. Without an answer, ask the nodes."""
     if backend.cloud and (found := await backend.cloud.ask(_CONSOLE, ShowRingHealth())):
         return found
     directory, registry = DataDirectory(backend.proxy.ring_file.parent), Registry(backend.store)

@@ -93,7 +93,10 @@ async def conditions_of(visit: Visit) -> Conditions:
 
 
 async def next_plan(visit: Visit) -> RingChangePlan | None:
-    """None if the ring in force is the one that is wanted. Raises Refused, RingsteadError, StoreError."""
+    """Plan the next ring change; None if the ring in force is the one that is wanted.
+
+    Raises Refused, RingsteadError, StoreError.
+    """
     held_bytes = {disk.device.id: disk.used_bytes for disk in (await survey(visit)).disks}
     if ONE_MACHINE.allows(visit):
         conditions = await conditions_of(visit)

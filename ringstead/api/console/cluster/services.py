@@ -70,7 +70,7 @@ def _backlog(figures: Mapping[str, Any]) -> Cell:
 
 
 def _limit(name: str, value: float) -> str:
-    """With what it counts: `200 objects/s`."""
+    """Write a daemon's limit with what it counts: `200 objects/s`."""
     text, unit = rate_text(name, value), name.removesuffix("_per_s")
     if name.endswith(SHARE_RATE):
         return f"{text} of the time"

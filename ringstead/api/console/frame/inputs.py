@@ -51,17 +51,17 @@ class Inputs:
         return self._values.get(name, [])
 
     def whole(self, name: str) -> str:
-        """As it was sent, however long: for templates and lists of parts. It may be empty."""
+        """Return a field as it was sent, however long: for templates and lists of parts. It may be empty."""
         return next(iter(self.all(name)), "")
 
     def exact(self, name: str, default: str | None = None) -> str:
-        """As it was sent: for passwords and the names of existing things."""
+        """Return a field as it was sent: for passwords and the names of existing things."""
         if len(value := self.whole(name)) > TEXT_CHARS_MAX:
             raise Refused(f"Enter at most {TEXT_CHARS_MAX:,} characters.", field=name)
         return _or_default(name, value, default)
 
     def text(self, name: str, default: str | None = None) -> str:
-        """As it was meant: without a byte order mark, carriage returns and surrounding space."""
+        """Return a field as it was meant: without a byte order mark, carriage returns and surrounding space."""
         return _or_default(name, self.exact(name, "").lstrip("\ufeff").replace("\r\n", "\n").strip(), default)
 
     def flag(self, name: str) -> bool:

@@ -78,7 +78,7 @@ class Sessions:
         return None if session.has_ended(await self.profiles.get(user)) else (session, user)
 
     async def end(self, session: Session, user: User) -> None:
-        """On every machine, within seconds. Raises StoreError."""
+        """End a session on every machine, within seconds. Raises StoreError."""
 
         def ended(profile: ConsoleProfile) -> ConsoleProfile:
             kept = {id_: end_s for id_, end_s in profile.ended_sessions.items() if end_s > self._backend.clock()}

@@ -24,7 +24,10 @@ T = TypeVar("T")
 
 
 class Visit(Inputs):
-    """Where query and form have the same name, the query counts: that is what the audit log records."""
+    """One request to the console, with its user and inputs.
+
+    Where query and form have the same name, the query counts: that is what the audit log records.
+    """
 
     def __init__(self, request: Request, backend: Backend, shared: dict[Any, Any]) -> None:
         super().__init__()
@@ -85,7 +88,10 @@ class Visit(Inputs):
 
     @property
     def csrf_token(self) -> str:
-        """Before signing in it is no secret, but only our own pages can send the header."""
+        """The token that requests must send in a header.
+
+        Before signing in it is no secret, but only our own pages can send the header.
+        """
         return "none" if self.session is None else self.sessions.csrf_token(self.session, self.project)
 
     @property
@@ -94,7 +100,7 @@ class Visit(Inputs):
 
     @property
     def may_write(self) -> bool:
-        """False for readers. What an IAM user may change, their policies decide."""
+        """Whether the user is more than a reader. What an IAM user may change, their policies decide."""
         return self.user.iam is not None or rights.is_member(self.user)
 
     @cached_property

@@ -24,7 +24,7 @@ WRONG_CODES_MAX: Final = 50
 
 
 def totp(secret: str) -> TOTP:
-    """With the parameters that every app supports."""
+    """Return the generator of one-time codes, with the parameters that every app supports."""
     return TOTP(base64.b32decode(secret), 6, SHA1(), STEP_S)
 
 

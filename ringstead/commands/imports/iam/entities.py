@@ -86,7 +86,7 @@ class Conversion:
             self.warnings["users and groups of LDAP or OpenID are not imported; give them a role"].append(name)
 
     def _usable_keys(self) -> dict[str, dict[str, Key]]:
-        """By user and access key."""
+        """Return the keys that can be imported, by user and access key. It notes why the others are left out."""
         found: dict[str, dict[str, Key]] = {}
         for name, key in {**self._export.users, **self._export.service_accounts}.items():
             if reason := self._obstacle(name, key):

@@ -89,7 +89,7 @@ def _user_names(imported: Sequence[Entity]) -> set[str]:
 
 
 def check_count(kind: type[Entity], count: int) -> None:
-    """Raises RingsteadError for more entities than a project can have."""
+    """Refuse more entities than a project can have. Raises RingsteadError."""
     if count > kind.count_max:
         raise RingsteadError(
             f"a project has at most {kind.count_max:,} of the kind {kind.kind}, not {count:,}; remove unused ones"

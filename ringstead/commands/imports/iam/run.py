@@ -58,7 +58,10 @@ class Report:
 
 
 async def import_iam(export: Export, choices: Choices, identity: Identity) -> Report:
-    """Raises RingsteadError, IdentityError, Unavailable."""
+    """Import the users, groups and policies of an export into a project.
+
+    Raises RingsteadError, IdentityError, Unavailable.
+    """
     _check(export, choices)
     registry = await identity.registry(fresh=True)
     project = registry.project_named(choices.project) or choices.project

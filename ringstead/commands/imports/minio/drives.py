@@ -63,7 +63,7 @@ def parents(key: str) -> Iterator[str]:
 
 
 def check_drives(drives: Sequence[Path]) -> None:
-    """Raises UsageError unless these are drives of MinIO, with one of each erasure set of their pools."""
+    """Check that these are drives of MinIO, with one of each erasure set of their pools. Raises UsageError."""
     given, sets = set(), set()
     for drive in drives:
         try:

@@ -154,7 +154,7 @@ def swift(data: Path, as_json: bool, **options: Any) -> int:
 
 
 def _choices(options: Mapping[str, Any]) -> Choices:
-    """Raises UsageError."""
+    """Turn the command's options into checked choices. Raises UsageError."""
     from ringstead.commands.imports.survey import Choices
     from ringstead.commands.imports.swift.settings import SKIPPABLE
 
@@ -196,7 +196,7 @@ def _servers(data: Path, stop: threading.Event, options: Mapping[str, Any], stac
 
 
 def _variables(server: str, file: Path | None) -> dict[str, str]:
-    """Those of the file or the environment, with the secret from whoever sits at the terminal if it is missing."""
+    """Return the login's variables from the file or the environment. A missing secret is asked for at the terminal."""
     from ringstead.commands.imports.endpoints import read_exports, read_text
     from ringstead.commands.imports.swift.login import secret_name
 
@@ -208,7 +208,7 @@ def _variables(server: str, file: Path | None) -> dict[str, str]:
 
 
 def _names(source: Server, target: Server, options: Mapping[str, Any]) -> Names:
-    """Raises UsageError."""
+    """Build the mapping of accounts, projects and users from the options. Raises UsageError."""
     from ringstead.commands.imports.swift.names import Names
 
     users = _pairs("--map-user", options["map_user"])

@@ -129,7 +129,7 @@ class Connections:
     """The open connections to one side of an import. Threads may share it."""
 
     def __init__(self, server: str, ca: str | None) -> None:
-        """Raises UsageError."""
+        """Prepare connections that trust the authority in the file `ca`. Raises UsageError."""
         self.server = server
         self._idle: defaultdict[tuple[str, str], list[HTTPConnection]] = defaultdict(list)
         try:

@@ -31,7 +31,7 @@ class Session:
 
 @dataclass(frozen=True)
 class Login:
-    """Where and as whom to log in."""
+    """The URL and the credentials for logging in."""
 
     url: str
     keystone: bool

@@ -37,7 +37,7 @@ class Names:
     """In lower case. An empty new name stands for Ringstead's default."""
 
     def account(self, old: str) -> str | None:
-        """None: nothing says which it is."""
+        """Return the name that an old account has here; None if nothing says which it is."""
         if old in self.accounts:
             return self.accounts[old]
         if old.startswith(PREFIX) and old.removeprefix(PREFIX) in self.projects:

@@ -76,12 +76,12 @@ class Described:
 
     @property
     def pins(self) -> bool:
-        """It can be written only while other objects have certain ETags."""
+        """Whether it can be written only while other objects have certain ETags."""
         return self.segments is not None or (self.link is not None and bool(self.link.etag))
 
     @property
     def refers(self) -> bool:
-        """It needs other objects."""
+        """Whether it needs other objects."""
         return self.segments is not None or self.link is not None or DYNAMIC in self.metadata
 
 
@@ -113,7 +113,7 @@ def open_object(
 
 
 def describe(server: Server, place: Place, row: Row, headers: Fields | None = None) -> Described | None:
-    """Like `open_object`, without the bytes, and with retries. Raises SwiftFailure, Stopped."""
+    """Describe an object like `open_object`, without the bytes, and with retries. Raises SwiftFailure, Stopped."""
     opened = server.retries.call(lambda: open_object(server, place, row, body=False, headers=headers))
     if opened is None:
         return None
@@ -145,7 +145,10 @@ def link_headers(target: Server, link: Link) -> dict[str, str]:
 
 
 def check_whole(server: Server, account: str, described: Described) -> None:
-    """Raises SwiftFailure, with the code BROKEN if what a manifest or a static link names is lost on this server."""
+    """Check that this server still has what a manifest or a static link names.
+
+    Raises SwiftFailure, with the code BROKEN if not.
+    """
     if described.pins and _is_broken(server, account, described):
         what = "its target" if described.link else "one of its segments"
         raise SwiftFailure(server.name, BROKEN, f"{what} is gone or has changed")

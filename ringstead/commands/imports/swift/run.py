@@ -215,7 +215,7 @@ class SwiftImport:
                 self._settled.add(_key(plan, step))
 
     def _fail(self, plan: ContainerPlan, step: Step, failure: SwiftFailure) -> None:
-        """Raises what ends the import."""
+        """Record a failed step. Raises the failure if it ends the import."""
         if failure.ends_all:
             raise failure
         ours = failure.server == self._target.name

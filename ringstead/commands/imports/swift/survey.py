@@ -138,7 +138,7 @@ class Survey:
         return self._new_plan(source, target, there, here)
 
     def _container(self, account: ContainerPlan, name: str) -> ContainerPlan | None:
-        """None for one that is listed but deleted."""
+        """Plan the import of one container; None for one that is listed but deleted."""
         source, target = Place(account.source.account, name), Place(account.target.account, name)
         show(f"listing {source}")
         there = self._source.head(source)

@@ -282,7 +282,7 @@ def copy_mark(step: Step) -> Fields:
 
 
 def differences(wanted: Described, here: Described) -> list[str]:
-    """In what a copy differs from its source, its bytes and time aside."""
+    """Name what differs between a copy and its source, its bytes and time aside."""
     wrong = differing(wanted.metadata, here.metadata)
     return wrong if wanted.content == here.content else ["target" if wanted.link else "content", *wrong]
 
