@@ -37,7 +37,8 @@ class GroupCommit:
             return
         if version is None or version != self._stored_version:
             if version is None or version != self._asked_version:
-                self._asked_count, self._asked_version = self._asked_count + 1, version
+                self._asked_count = self._asked_count + 1
+                self._asked_version = version
             number = self._asked_count
             async with self._turn:
                 while self._stored_count < number and not await self._copy():  # noqa: ASYNC110 (a retry)

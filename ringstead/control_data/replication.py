@@ -316,7 +316,8 @@ class Replication:
                     head = await self._upload(head)
                 if release:
                     await self._write(head, release=True)
-            self._copied_version, self._copied_s = version, started_s
+            self._copied_version = version
+            self._copied_s = started_s
 
     async def renew(self) -> None:
         """Renew the lease by a heartbeat, if there is a journal. It may run beside `copy`. Raises Replaced too."""
@@ -357,7 +358,9 @@ class Replication:
 
     async def _upload(self, head: Head) -> Head:
         """Store an image, and begin a new journal. `head` was just written."""
-        self._end, journal_id, old = None, head.timestamp if self.journaling else 0, head.blocks
+        self._end = None
+        journal_id = head.timestamp if self.journaling else 0
+        old = head.blocks
         try:
             new = blocks_with(await trio.to_thread.run_sync(self._snapshots.begin_image), self._reusable(head))
             changed = [block for block, before in zip_longest(new, old) if block and block != before]

@@ -64,7 +64,8 @@ class Snapshots:
         if changed is None or not self._digest_changes(changed):
             self._file.check()
             self._digest(range(self._block_count), None)
-        self._changed_units, self._digested_bytes = set(), self._size_bytes
+        self._changed_units = set()
+        self._digested_bytes = self._size_bytes
         return tuple(self._block_digests)
 
     def blocks(self, numbers: Iterable[int]) -> list[bytes]:

@@ -142,7 +142,8 @@ class LogReader:
             if page_count:
                 changed.update(offsets)
                 self._offsets.update(offsets)
-                self._end, self._last_commit = offsets[number] + self._page_bytes, frames
+                self._end = offsets[number] + self._page_bytes
+                self._last_commit = frames
                 self.page_count = page_count
                 frames, offsets = [], {}
         return changed

@@ -73,7 +73,9 @@ class NoSuchName(NoSuchRecord):
 
     def __init__(self, kind: type[Any], name: str, project: str, advice: str = "") -> None:
         super().__init__(f"there is no {NOUNS[kind]} {short(name)!r}" + (f"; {advice}" if advice else ""))
-        self.kind, self.name, self.project = kind, name, project
+        self.kind = kind
+        self.name = name
+        self.project = project
 
 
 class AmbiguousName(SchedulerError):

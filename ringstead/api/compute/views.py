@@ -127,7 +127,9 @@ def server_texts(call: Call, host_status: Mapping[str, str] | None, servers: Ite
             fields = _changing_fields(server, minor)
             if status is not None:
                 fields["host_status"] = status
-            text.changing, text.record, text.host_status = Fragment(dumps(fields)[1:]), server.record, status
+            text.changing = Fragment(dumps(fields)[1:])
+            text.record = server.record
+            text.host_status = status
         halves += text.lasting, text.changing
     return halves
 

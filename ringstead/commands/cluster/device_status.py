@@ -188,7 +188,8 @@ def device_table(devices: Sequence[DeviceStatus]) -> Table:
     table = Table(box=None, pad_edge=False, header_style="bold")
     if any(device.fragments for device in devices):
         table.caption = f"OBJECTS include fragments: about {sum(device.fragments for device in devices):,} in all"
-        table.caption_justify, table.caption_style = "left", "none"
+        table.caption_justify = "left"
+        table.caption_style = "none"
     for heading in ("ZONE", "DEVICE", "ADDRESS", "STATE", "USED", "FREE", "OBJECTS", "CONTAINERS"):
         table.add_column(heading, justify="right" if heading in ("USED", "FREE", "OBJECTS", "CONTAINERS") else "left")
     for device in devices:

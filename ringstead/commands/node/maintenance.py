@@ -109,7 +109,8 @@ class _Maintenance:
     """The steps for one node. They raise RingsteadError."""
 
     def __init__(self, name: str | None, timeout_s: float, *, force: bool) -> None:
-        self._node, self._force = this_node(), force
+        self._node = this_node()
+        self._force = force
         self._first = survey(self._node)
         self.member = self._first.record.member(name or self._node.member.name)
         self.was_on = self.member.number in self._first.maintenance

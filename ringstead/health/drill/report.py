@@ -52,7 +52,8 @@ class Workload:
     def see(self, host: str, now_s: float, cut_off: Collection[str]) -> None:
         """`host` is empty unless it runs. What the controller still believes of hosts that are `cut_off` does not count."""
         if not host or host in cut_off:
-            self.was_down, self.back_s = True, None
+            self.was_down = True
+            self.back_s = None
             return
         if self.back_s is None:
             self.back_s = now_s

@@ -72,14 +72,16 @@ class ZoneDrill:
                     raise RingsteadError(f"nothing was cut off: {permission.reason}")
                 clients = await self._prepare()
                 await drill.cut(duration_s)
-                self._began_s, self._cut_off = trio.current_time(), names
+                self._began_s = trio.current_time()
+                self._cut_off = names
                 for each in (*seen.servers.values(), *seen.routers.values()):
                     each.see(each.first_host, 0.0, names)
                 for title, request in clients.items():
                     probes.start_soon(self._repeat, seen.clients.setdefault(title, Requests()), request)
                 with trio.move_on_after(duration_s):
                     await self._watch(drill, progress)
-            seen.cut_s, self._cut_off = self._now_s(), ()
+            seen.cut_s = self._now_s()
+            self._cut_off = ()
             with trio.move_on_after(RECOVERY_S_MAX):
                 await self._await_recovery(names, progress)
             probes.cancel_scope.cancel()

@@ -67,7 +67,8 @@ class ImageDownloads:
     async def _run(self, job: ImageDownload, url: str, checksum: Expected, store: Store) -> None:
         def progress(step: str, share: float) -> None:
             trio.from_thread.check_cancelled()
-            job.step, job.share = step, share
+            job.step = step
+            job.share = share
 
         def fetch(path: Path) -> int:
             expected = checksum if isinstance(checksum, Checksum) else checksum(path.parent)

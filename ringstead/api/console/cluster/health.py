@@ -68,7 +68,8 @@ class HealthWatch:
         """Start a survey, unless one runs or has just ended."""
         if self._running is None and trio.current_time() >= self._ended_s + FRESH_S:
             assert self._backend.cluster.background is not None
-            self._running, self._began_s = trio.Event(), trio.current_time()
+            self._running = trio.Event()
+            self._began_s = trio.current_time()
             self._backend.cluster.background.start_soon(self._survey, self._running)
 
     async def result(self) -> tuple[Health | None, str]:
@@ -83,10 +84,12 @@ class HealthWatch:
 
     async def _survey(self, done: trio.Event) -> None:
         try:
-            self._health, self._problem = await survey_cluster(self._backend.proxy, self._backend.store), ""
+            self._health = await survey_cluster(self._backend.proxy, self._backend.store)
+            self._problem = ""
         except Exception as error:  # it would end the service's other background work
             self._health, self._problem = None, f"The cluster's health can't be shown in full: {explained(error)}"
-        self._running, self._ended_s = None, trio.current_time()
+        self._running = None
+        self._ended_s = trio.current_time()
         done.set()
 
 

@@ -97,7 +97,8 @@ def zones_of(ring: Ring, disks: Sequence[Disk], hosts: Sequence[HostDetails]) ->
     counts = dict(enumerate(np.bincount(placed).tolist()))
     ordered, start = sorted(zones.values(), key=lambda zone: zone.place), 0.0
     for index, zone in enumerate(ordered):
-        zone.index, zone.start = index, start
+        zone.index = index
+        zone.start = start
         zone.share = sum(counts.get(disk.device.id, 0) for disk in zone.disks) / placed.size
         start += zone.share
     return ordered

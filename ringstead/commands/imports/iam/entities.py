@@ -63,7 +63,9 @@ class Conversion:
     """The entities of an export, and what the operator must know about them."""
 
     def __init__(self, export: Export, root_user: str, destination: Destination) -> None:
-        self._export, self._root_user, self._destination = export, root_user, destination
+        self._export = export
+        self._root_user = root_user
+        self._destination = destination
         self.warnings: defaultdict[str, list[str]] = defaultdict(list)
         """Whom each difference concerns."""
         self.left_out: defaultdict[str, list[str]] = defaultdict(list)

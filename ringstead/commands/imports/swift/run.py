@@ -148,7 +148,8 @@ class SwiftImport:
     def _copy_in_rounds(self, plans: Sequence[ContainerPlan], progress: Progress) -> None:
         references = False
         while plans:
-            self._waiting, copied = {}, self._result.copied
+            self._waiting = {}
+            copied = self._result.copied
             for plan in plans:
                 for steps in self.survey.steps(plan):
                     if any(self._is_due(plan, step) for step in steps):
