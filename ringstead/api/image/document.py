@@ -110,7 +110,7 @@ def _writable(image: ImageRecord | ImageSettings) -> Json:
 
 
 def settings_of(values: Mapping[str, object]) -> ImageSettings:
-    """Raises ApiError."""
+    """Check the body of a new image, or a patched one, and return its settings. Raises ApiError."""
     if fixed := READ_ONLY.keys() & values.keys():
         raise ApiError(403, f"attribute {min(fixed)} is read-only; leave it out")
     body = Fields(values)
@@ -134,7 +134,7 @@ def settings_of(values: Mapping[str, object]) -> ImageSettings:
 
 
 def refuse_reserved(names: Iterable[str]) -> None:
-    """Raises ApiError."""
+    """Raise ApiError if one of these property names is reserved for the service."""
     if reserved := next((name for name in names if name.startswith(RESERVED)), None):
         raise ApiError(403, f"attribute {short(reserved, 255)} is reserved; leave it out")
 
@@ -146,7 +146,10 @@ def _firmware(properties: Mapping[str, str]) -> Firmware:
 
 
 def patched(before: ImageSettings, steps: Sequence[Fields]) -> ImageSettings:
-    """After a JSON patch. Firmware that was detected stays unless the patch changes its properties. Raises ApiError."""
+    """Return the settings after a JSON patch. Raises ApiError.
+
+    Firmware that was detected stays unless the patch changes its properties.
+    """
     values = _writable(before) | {"owner": before.owner}
     for step in steps:
         _apply(values, step)
@@ -164,6 +167,11 @@ def modern_step(step: Fields) -> Fields:
 
 
 def _apply(values: Json, step: Fields) -> None:
+    """Apply one step of a patch to an image's writable attributes. Raises ApiError.
+
+    The library jsonpatch would save nothing here. A path names one attribute, so a step is one assignment or deletion. All
+    the rest is Glance's rules, each with its own status.
+    """
     operation, path = step.choice("op", _OPERATIONS), step.text("path", chars_max=1024)
     if not path.startswith("/") or "/" in path[1:]:
         raise step.wrong("path", "must name one attribute, like /name")

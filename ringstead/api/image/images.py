@@ -54,7 +54,7 @@ async def image_of(call: Call) -> ImageRecord:
 
 
 def media_type_of(call: Call, *accepted: str) -> str:
-    """That of the body. Raises ApiError unless it is accepted."""
+    """Return the media type of the request's body. Raises ApiError unless it is one of `accepted`."""
     given = call.request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if given not in accepted:
         headers = {"accept-patch": ", ".join(accepted)} if call.request.method == "PATCH" else {}
@@ -81,7 +81,7 @@ async def list_images(call: Call) -> Json:
 
 @routes.post("/images", Rule.MEMBER, 201)
 async def create_image(call: Call) -> Response:
-    """It is queued until its file is uploaded."""
+    """Create an image without a file. It is queued until its file is uploaded."""
     body = await call.body()
     given = {key: value for key, value in body.values.items() if key not in ("id", "owner") and value is not None}
     refuse_reserved(given)
@@ -188,7 +188,7 @@ async def download_file(call: Call) -> Response:
 
 
 def _wanted_part(header: str, size_bytes: int) -> range | None:
-    """None for the whole file. Raises ApiError."""
+    """Return the bytes that a Range header asks for; None for the whole file. Raises ApiError."""
     if not header:
         return None
     if "," in header:

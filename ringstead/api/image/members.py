@@ -57,12 +57,12 @@ async def show_member(call: Call) -> Json:
 
 @routes.put("/{member_id}", Rule.MEMBER)
 async def set_member(call: Call) -> Json:
-    """This call is for the member, not for the owner."""
+    """Accept or reject a shared image, or make it pending again. This call is for the member, not for the owner."""
     image, status = await image_of(call), (await call.body()).choice("status", STATUSES)
     return _document(await call.ask(SetImageMember(image.id, searched_project(call), call.path("member_id"), status)))
 
 
 @routes.delete("/{member_id}", Rule.MEMBER, 204)
 async def remove_member(call: Call) -> None:
-    """Only the image's owner may remove a member."""
+    """Stop sharing an image with a project. Only the image's owner may do so."""
     await call.ask(RemoveImageMember((await image_of(call)).id, searched_project(call), call.path("member_id")))

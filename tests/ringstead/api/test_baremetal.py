@@ -161,6 +161,20 @@ def test_json_patch_reaches_into_lists_and_escaped_keys():
             changed_by([{"op": verb, "path": path, "value": 1}], document)
 
 
+@pytest.mark.parametrize("path", ["/l/-", "/l/2", "/l/01", "/l/-1", "/l/-/a", "/l/1/0", "/l/x", "/none/a"])
+@pytest.mark.parametrize("verb", ["replace", "remove"])
+def test_json_patch_says_the_same_of_every_missing_place(verb, path):
+    """The library has several errors for this, with its own words."""
+    with pytest.raises(ApiError, match=f"cannot {verb} {path}: it, or what should hold it, does not exist"):
+        changed_by([{"op": verb, "path": path, "value": 1}], {"l": [{}, "text"], "none": None})
+
+
+def test_json_patch_takes_a_bare_tilde_and_replaces_an_absent_field():
+    """The library alone would refuse both."""
+    steps = [{"op": "add", "path": "/extra/a~b", "value": 1}, {"op": "replace", "path": "/owner", "value": "me"}]
+    assert changed_by(steps, {"extra": {}}) == {"extra": {"a~b": 1}, "owner": "me"}
+
+
 async def test_lists_are_filtered_sorted_and_paged(ironic):
     """Inspected properties show until a client sets its own, and a field needs its microversion."""
     for name in "bca":
