@@ -34,7 +34,7 @@ UNKNOWN_DEVICE: Final = "?"
 
 
 def key_of(secret: str) -> str:
-    """80 bits, as people read them: `1f0c-9a7e-…`."""
+    """Return an installer's key: 80 bits of its secret's digest, as people read them: `1f0c-9a7e-…`."""
     digits = hashlib.sha256(secret.encode(errors="replace")).hexdigest()
     return "-".join(digits[at : at + 4] for at in range(0, 20, 4))
 
@@ -232,12 +232,12 @@ class Reply:
 
 
 def encode(value: Any) -> dict[str, Any]:
-    """A value of this module, ready for `json.dumps`."""
+    """Turn a value of this module into a dictionary for `json.dumps`."""
     return asdict(value)
 
 
 def decode(kind: type[T], plain: object) -> T:
-    """The reverse of `encode`. Raises ValueError."""
+    """Turn parsed JSON into a value of the class `kind`: the reverse of `encode`. Raises ValueError."""
     value: T = _decode(kind, plain)
     return value
 
@@ -246,13 +246,15 @@ _hints_of = cache(get_type_hints)
 
 
 def _decode(hint: Any, plain: object) -> Any:
+    """Turn parsed JSON into a value of the type `hint`, ignoring unknown fields. Raises ValueError if it does not fit."""
     if isinstance(hint, UnionType) and NoneType in get_args(hint):
         return None if plain is None else _decode(get_args(hint)[0], plain)
     if get_origin(hint) is tuple and isinstance(plain, list | tuple):
         return tuple(_decode(get_args(hint)[0], each) for each in plain)
     if isinstance(hint, type) and is_dataclass(hint) and isinstance(plain, dict):
         hints = _hints_of(hint)
-        given = {each.name: _decode(hints[each.name], plain[each.name]) for each in fields(hint) if each.name in plain}
+        names = [each.name for each in fields(hint) if each.name in plain]
+        given = {name: _decode(hints[name], plain[name]) for name in names}
         try:
             return hint(**given)
         except TypeError:

@@ -68,11 +68,13 @@ def new_check(skipped: Mapping[str, str], now_s: float) -> Check:
 
 
 def with_result(check: Check, step: Step, result: CheckResult, detail: str) -> Check:
-    """Enter a step's result. The power is switched several times, and its first failure stays."""
-    steps = [
-        CheckStep(each.name, result, detail) if each.name == step.value and not _has_failed(each) else each
-        for each in check.steps
-    ]
+    """Return the check with a step's result entered. The power is switched several times, and its first failure stays."""
+    steps = []
+    for each in check.steps:
+        if each.name == step.value and not _has_failed(each):
+            steps.append(CheckStep(each.name, result, detail))
+        else:
+            steps.append(each)
     return replace(check, steps=tuple(steps))
 
 

@@ -26,7 +26,10 @@ _FINISHED: Final = ""
 
 
 def seal_drives(secrets: PoolSecrets, guest: Guest, network_data: Mapping[str, Any], finished: bytes) -> str:
-    """Raises RequestError."""
+    """Make the files of a deployment's config drives, and return them encrypted, as text for the task's data.
+
+    `finished` is a whole file system that a client has made. If it is given, it is the only drive. Raises RequestError.
+    """
     network = json.dumps(dict(network_data)).encode()
     if len(finished) > DRIVE_BYTES_MAX or len(network) > NETWORK_DATA_BYTES_MAX:
         limits = f"{DRIVE_BYTES_MAX >> 20} MiB, and its network data at most {NETWORK_DATA_BYTES_MAX >> 10} KiB"
@@ -39,17 +42,23 @@ def seal_drives(secrets: PoolSecrets, guest: Guest, network_data: Mapping[str, A
         drives = {"config-2": drives["config-2"] | given}
     if finished:
         drives = {_FINISHED: {_FINISHED: finished}}
-    plain = {label: {path: _text(data) for path, data in files.items()} for label, files in drives.items()}
-    return _text(secrets.seal_json(_PLACE, plain))
+    plain = {}
+    for label, files in drives.items():
+        plain[label] = {path: _base64(data) for path, data in files.items()}
+    return _base64(secrets.seal_json(_PLACE, plain))
 
 
 def open_drives(secrets: PoolSecrets, sealed: str) -> tuple[str, ...]:
-    """The file systems, in base64."""
-    return tuple(
-        _text(iso_image(label, {path: b64decode(data) for path, data in files.items()})) if label else files[_FINISHED]
-        for label, files in secrets.open_json(_PLACE, b64decode(sealed)).items()
-    )
+    """Decrypt the result of `seal_drives`, and return the file system of each drive, in base64."""
+    file_systems = []
+    for label, files in secrets.open_json(_PLACE, b64decode(sealed)).items():
+        if label == _FINISHED:
+            file_systems.append(files[_FINISHED])
+        else:
+            contents = {path: b64decode(data) for path, data in files.items()}
+            file_systems.append(_base64(iso_image(label, contents)))
+    return tuple(file_systems)
 
 
-def _text(data: bytes | bytearray) -> str:
+def _base64(data: bytes | bytearray) -> str:
     return b64encode(data).decode()

@@ -18,7 +18,7 @@ from scheduler.placement.copies import MAJORITY
 
 
 def unreported_owners(claims: Iterable[Claim], inventories: Sequence[PoolInventory]) -> list[str]:
-    """List the ids of the servers and volumes that have such a disk."""
+    """List the ids of the servers and volumes with a ring disk that no host reports, and of whose copies few answer."""
     reported = {disk.disk_id for each in inventories for disk in each.disks if disk.replication}
     live = {host.uuid for each in inventories for host in each.hosts if host.live}
     answering = {sr.uuid for each in inventories for sr in each.srs if sr.hosts & live}

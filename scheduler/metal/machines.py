@@ -13,25 +13,28 @@ from scheduler.formats.installer_protocol import Inventory
 from scheduler.metal.recognition import is_mac
 from scheduler.records import store
 from scheduler.records.infrastructure.bmcs import BmcRecord
-from scheduler.records.infrastructure.machines import Check, MachinePortRecord, MachineRecord
+from scheduler.records.infrastructure.machines import Check, MachinePortRecord, MachineRecord, NodeSetup
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.tasks.machine_site import SiteNode
 
 
 def find_machine(connection: Connection, name: str, *, lock: bool = False) -> MachineRecord:
-    """By name or id. Raises NoSuchRecord and AmbiguousName."""
+    """Return the machine with this name or id. Raises NoSuchRecord and AmbiguousName."""
     return store.named(connection, MachineRecord, name, lock=lock)
 
 
 def change_machine(connection: Connection, machine_id: str, now_s: float, **changes: Any) -> None:
-    stamps = {"updated_s": now_s} | ({"state_changed_s": now_s} if "state" in changes else {})
+    """Change fields of a machine's record, and note the time of the change."""
+    stamps = {"updated_s": now_s}
+    if "state" in changes:
+        stamps["state_changed_s"] = now_s
     store.change(connection, MachineRecord, machine_id, **changes, **stamps)
 
 
 def add_macs(
     connection: Connection, machine_id: str, macs: Iterable[str], now_s: float, new_id: Callable[[], str]
 ) -> None:
-    """Those that no machine has yet."""
+    """Give a machine a port for each of these MACs that is valid, and that no machine has yet."""
     for mac in filter(is_mac, macs):
         if not store.count_of(connection, MachinePortRecord, mac=mac):
             store.add(connection, MachinePortRecord(new_id(), machine_id, mac, now_s))
@@ -40,18 +43,20 @@ def add_macs(
 def record_inventory(
     connection: Connection, machine_id: str, inventory: Inventory, now_s: float, new_id: Callable[[], str]
 ) -> None:
-    hardware = replace(store.get(connection, MachineRecord, machine_id, lock=True).hardware, inventory=inventory)
+    """Store an installer's inventory as the machine's hardware, with its UUID and the MACs of its NICs."""
+    machine = store.get(connection, MachineRecord, machine_id, lock=True)
+    hardware = replace(machine.hardware, inventory=inventory)
     change_machine(connection, machine_id, now_s, hardware=hardware, system_uuid=inventory.uuid[:36], inspected_s=now_s)
     add_macs(connection, machine_id, (nic.mac for nic in inventory.nics), now_s, new_id)
 
 
 def read_check(connection: Connection, machine_id: str) -> Check:
-    """Return its last check; an empty one if it has had none."""
+    """Return the report of the machine's last `machine check`; an empty one if it has had none."""
     return store.get(connection, MachineRecord, machine_id).hardware.check or Check()
 
 
 def change_check(connection: Connection, machine_id: str, change: Callable[[Check], Check]) -> None:
-    """Change its last check under the machine's lock. Its task and requests do so at the same time."""
+    """Change the report of the machine's last check, under its lock: its task and requests do so at the same time."""
     hardware = store.get(connection, MachineRecord, machine_id, lock=True).hardware
     changed = replace(hardware, check=change(hardware.check or Check()))
     if changed != hardware:
@@ -59,30 +64,41 @@ def change_check(connection: Connection, machine_id: str, change: Callable[[Chec
 
 
 def node_of(machine: MachineRecord, nodes: Sequence[SiteNode]) -> SiteNode | None:
-    """The member that the machine is. After a join that has failed late, that is the one at its address."""
+    """Return the node that the machine is, if any. After a join that has failed late, that is the one at its address."""
+    for node in nodes:
+        if node.name == machine.node:
+            return node
     setup = machine.setup
-    found = [node for node in nodes if node.name == machine.node]
-    if setup.is_invited and not found:
-        found = [
-            node for node in nodes if node.address == setup.address.partition("/")[0] and node.name != setup.replaces
-        ]
-    return next(iter(found), None)
+    if setup.is_invited:
+        for node in nodes:
+            if node.address == ip_of(setup) and node.name != setup.replaces:
+                return node
+    return None
+
+
+def ip_of(setup: NodeSetup) -> str:
+    """Return the setup's address without its prefix length."""
+    return setup.address.partition("/")[0]
 
 
 def release_address(connection: Connection, machine_id: str, address: str, now_s: float) -> None:
-    """The node at this address is this machine, and so no other that was once invited there."""
+    """Clear the invitation of each other machine that was once invited at this address.
+
+    The node at this address is now this machine, so `node_of` must no longer take it for one of them.
+    """
     for other in store.all_of(connection, MachineRecord):
-        if other.id != machine_id and other.setup.is_invited and other.setup.address.partition("/")[0] == address:
+        if other.id != machine_id and other.setup.is_invited and ip_of(other.setup) == address:
             change_machine(connection, other.id, now_s, setup=replace(other.setup, is_invited=False))
 
 
 def is_uefi(machine: MachineRecord) -> bool | None:
-    """None until it has been inspected."""
-    return None if machine.hardware.inventory is None else machine.hardware.inventory.firmware == "uefi"
+    """Tell whether the machine boots with UEFI. None until it has been inspected."""
+    inventory = machine.hardware.inventory
+    return None if inventory is None else inventory.firmware == "uefi"
 
 
 def login_of(connection: Connection, secrets: PoolSecrets, machine: MachineRecord) -> BmcLogin | None:
-    """None for a machine without a BMC. Raises SecretUnreadable."""
+    """Return the login of the machine's BMC, with its password. None without a BMC. Raises SecretUnreadable."""
     bmc = store.find(connection, BmcRecord, machine.id)
     if bmc is None:
         return None

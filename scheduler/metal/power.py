@@ -5,22 +5,21 @@ Invariant: one controller stops one node at a time. Two that may each stop may n
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Final
-
-import trio
-
+from collections.abc import Awaitable
+from collections.abc import Callable
 from scheduler.metal.machines import node_of
 from scheduler.records.infrastructure.machines import MachineRecord
 from scheduler.tasks.machine_site import MachineServices
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import WrongStateForThis
+from typing import Final
+import trio
 
 _STOPPING: Final = trio.lowlevel.RunVar[trio.Lock | None]("stopping", None)
 
 
 def site_of(tools: Tools) -> MachineServices:
-    """Raises WrongStateForThis."""
+    """Return the controller's access to its cluster. Raises WrongStateForThis if it runs without one."""
     if tools.site is None:
         raise WrongStateForThis(
             "machines are checked and installed only by a cluster of nodes; see docs/start/cluster.md"
@@ -29,12 +28,15 @@ def site_of(tools: Tools) -> MachineServices:
 
 
 async def last_nonce(tools: Tools, machine_id: str) -> str:
-    """Of the last task that has acted on a machine, by its mark in the store."""
-    return (await tools.site.read_mark(machine_id)).partition("/")[0] if tools.site else ""
+    """Return the nonce of the last task that has acted on a machine, from its mark in the store. Empty if none has."""
+    if not tools.site:
+        return ""
+    mark = await tools.site.read_mark(machine_id)
+    return mark.partition("/")[0]
 
 
 async def check_known(tools: Tools, machine: MachineRecord) -> None:
-    """Raises WrongStateForThis if a restored database has missed work on it. It may have become a node since."""
+    """Raise WrongStateForThis if a restored database has missed work on the machine. It may have become a node since."""
     if await last_nonce(tools, machine.id) not in ("", *machine.nonces):
         raise WrongStateForThis(
             f"the controller's database is older than the last work on machine {machine.name}; if it is a node, say so "
@@ -51,10 +53,16 @@ async def stop_if_allowed(
 ) -> None:
     """Run `stop`, unless the machine is a node that may not lose power. Raises WrongStateForThis and SiteUnavailable."""
     may_be_node = machine.node or machine.setup.is_invited
-    node = node_of(machine, await tools.site.nodes()) if tools.site and may_be_node else None
-    _STOPPING.set(lock := _STOPPING.get() or trio.Lock())
-    async with lock if node else trio.Lock():
-        if node and (reason := await site_of(tools).why_not_stop(node.name, loses_system=loses_system)):
-            raise WrongStateForThis(f"machine {machine.name} is node {node.name}, which may not stop: {reason}")
+    node = None
+    if tools.site and may_be_node:
+        node = node_of(machine, await tools.site.nodes())
+    nodes_lock = _STOPPING.get() or trio.Lock()
+    _STOPPING.set(nodes_lock)
+    lock = nodes_lock if node else trio.Lock()  # a machine that is no node waits for nobody
+    async with lock:
+        if node:
+            reason = await site_of(tools).why_not_stop(node.name, loses_system=loses_system)
+            if reason:
+                raise WrongStateForThis(f"machine {machine.name} is node {node.name}, which may not stop: {reason}")
         if stop is not None:
             await stop()

@@ -30,7 +30,7 @@ _PLACEHOLDERS: Final = (0, 2**128 - 1, 0x03000200_0400_0500_0006_000700080009, 0
 
 
 def check_mac(text: str) -> str:
-    """In lower case, with colons. It may be written with dashes or dots, or without. Raises RequestError."""
+    """Return a MAC in lower case, with colons. It may be written with dashes or dots, or without. Raises RequestError."""
     digits = re.sub(r"[:.-]", "", text.strip().lower())
     mac = ":".join(digits[at : at + 2] for at in range(0, len(digits), 2))
     if not is_mac(mac):
@@ -39,25 +39,33 @@ def check_mac(text: str) -> str:
 
 
 def is_mac(text: str) -> bool:
+    """Tell whether this is a MAC in lower case with colons, and not all zeros."""
     return bool(_MAC.fullmatch(text)) and text != "00:00:00:00:00:00"
 
 
 def same_uuid(one: str, other: str) -> bool:
-    """Firmware and BMCs disagree on the byte order of the first three fields."""
+    """Tell whether two SMBIOS UUIDs name the same machine. A placeholder, or a text that is no UUID, names none.
+
+    Firmware and BMCs disagree on the byte order of the first three fields, so both orders match.
+    """
     with suppress(ValueError):
-        first, second = uuid.UUID(one), uuid.UUID(other)
+        first = uuid.UUID(one)
+        second = uuid.UUID(other)
         return first.int not in _PLACEHOLDERS and first.bytes in (second.bytes, second.bytes_le)
     return False
 
 
 def has_its_disks(machine: MachineRecord, inventory: Inventory) -> bool:
-    """Whether one of the machine's known disks is there. True if none is known."""
+    """Tell whether the inventory has one of the machine's known disks. True if none is known."""
     known = {disk.serial for disk in (machine.hardware.inventory or Inventory()).disks} - {""}
     return not known or any(disk.serial in known for disk in inventory.disks)
 
 
 def owner_of(inventory: Inventory, machines: Sequence[MachineRecord], macs: Mapping[str, str]) -> str:
-    """The machine's id; empty if none or several fit. `macs` has the id of each known MAC's machine."""
+    """Return the id of the machine that an inventory is from; empty if none or several fit.
+
+    `macs` has the id of each known MAC's machine.
+    """
     if inventory.boot_mac in macs:
         return macs[inventory.boot_mac]
     by_mac = {macs.get(nic.mac) for nic in inventory.nics}
@@ -73,7 +81,7 @@ def printable(text: str) -> str:
 
 
 def bounded(value: T) -> T:
-    """A value of the protocol with short, printable texts, short lists, and numbers that JSON can hold."""
+    """Return a value of the protocol cut down to short, printable texts, short lists, and numbers that JSON can hold."""
     made: Any = value
     if type(made) is str:
         made = printable(made[:TEXT_CHARACTERS_MAX]).strip()

@@ -41,11 +41,19 @@ SECRET_CHARACTERS_MIN: Final = 32
 
 @handles(ChooseBoot)
 async def choose_boot(request: ChooseBoot, context: Context) -> bool:
+    """Tell whether a machine that boots from the network gets the installer. If not, it goes on to its disk.
+
+    It gets it if its task needs it, or if it is unused or unknown and was not dismissed lately.
+    """
+
     def choose(connection: Connection) -> bool:
-        now_s, mac = context.tools.now_s(), request.mac.lower().replace("-", ":")
+        now_s = context.tools.now_s()
+        mac = request.mac.lower().replace("-", ":")
         fleet = Fleet.read(connection, now_s)
         by_uuid = [each.id for each in fleet.machines if same_uuid(each.system_uuid, request.uuid)]
-        machine_id = fleet.macs.get(mac) or (by_uuid[0] if len(by_uuid) == 1 else "")
+        machine_id = fleet.macs.get(mac, "")
+        if not machine_id and len(by_uuid) == 1:
+            machine_id = by_uuid[0]
         if machine := store.find(connection, MachineRecord, machine_id):
             if task := open_task(connection, machine.id):
                 if task.kind == check_report.KIND:
@@ -53,15 +61,23 @@ async def choose_boot(request: ChooseBoot, context: Context) -> bool:
                 return task.stage in ("boot", "call", "write") and not holds.is_held(task)
             if machine.node or machine.state is MachineState.DEPLOYED:
                 return False
-        dismissed = store.all_of(connection, InstallerRecord, order_id=DISMISSAL)
-        recent = (each for each in dismissed if abs(now_s - each.seen_s) < DISMISSED_S)
-        return not any(nic.mac == mac for each in recent for nic in each.status.inventory.nics)
+        return not _was_dismissed(connection, mac, now_s)
 
     return await context.read(choose)
 
 
+def _was_dismissed(connection: Connection, mac: str, now_s: float) -> bool:
+    """Tell whether an installer with this MAC was lately sent on to its machine's own system."""
+    for installer in store.all_of(connection, InstallerRecord, order_id=DISMISSAL):
+        is_recent = abs(now_s - installer.seen_s) < DISMISSED_S
+        if is_recent and any(nic.mac == mac for nic in installer.status.inventory.nics):
+            return True
+    return False
+
+
 @handles(InstallerCall)
 async def answer_call(request: InstallerCall, context: Context) -> str:
+    """Record an installer's call, and return the reply as JSON: its order, if it has one, and a line for its screen."""
     text = request.call[: protocol.CALL_BYTES_MAX]
     # Anybody on the network can call, so all installers share one turn.
     call = await run_linear_parser(_read_call, text, size_bytes=len(text), project="", what="the installer's call")
@@ -72,6 +88,7 @@ async def answer_call(request: InstallerCall, context: Context) -> str:
 
 
 def _read_call(text: str) -> Call:
+    """Parse the JSON of an installer's call. Raises RequestError."""
     try:
         return protocol.decode(Call, json.loads(text))
     except (ValueError, RecursionError) as error:
@@ -79,15 +96,19 @@ def _read_call(text: str) -> Call:
 
 
 def _answer(connection: Connection, secrets: PoolSecrets, call: Call, now_s: float) -> Reply:
+    """Record a call, and choose the reply: the installer's order, a dismissal if nobody wants it, or just a message."""
     installer = installers.record_call(connection, call, now_s)
-    if installer is None or installer.order_id or call.caller is not Caller.RAMDISK:
-        return Reply(installers.order_for(secrets, installer, call) if installer else None)
+    if installer is None:
+        return Reply()
+    if installer.order_id or call.caller is not Caller.RAMDISK:
+        return Reply(installers.order_for(secrets, installer, call))
     machines = store.all_of(connection, MachineRecord)
     macs = {port.mac: port.machine_id for port in store.all_of(connection, MachinePortRecord)}
     owner = owner_of(installer.status.inventory, machines, macs)
     machine = next((each for each in machines if each.approved_key == installer.id or each.id == owner), None)
     if _is_unwanted(connection, installer, machine, now_s):
-        installers.give_order(connection, secrets, installer.id, order := Order(DISMISSAL, leave=Leave()))
+        order = Order(DISMISSAL, leave=Leave())
+        installers.give_order(connection, secrets, installer.id, order)
         return Reply(order, "Nobody has asked for this machine, so it starts its own system.")
     if machine is None:
         return Reply(message=f"To enrol this machine, run: ringstead machine approve {installer.id} NAME")
@@ -97,13 +118,15 @@ def _answer(connection: Connection, secrets: PoolSecrets, call: Call, now_s: flo
 def _is_unwanted(
     connection: Connection, installer: InstallerRecord, machine: MachineRecord | None, now_s: float
 ) -> bool:
+    """Tell whether to dismiss an installer: nobody has taken it for a while, and its disks may hold a system to boot."""
     disks = installer.status.inventory.disks
     is_taken = machine and (machine.approved_key == installer.id or machine.inspected_s >= installer.created_s)
     if is_taken or not any(disk.contents for disk in disks):
         return False
-    if now_s - installer.created_s < (UNWANTED_NODE_S if any(disk.is_system for disk in disks) else UNWANTED_S):
+    has_node_system = any(disk.is_system for disk in disks)
+    patience_s = UNWANTED_NODE_S if has_node_system else UNWANTED_S
+    if now_s - installer.created_s < patience_s:
         return False
-    waiting = store.all_of(
-        connection, TaskRecord, state=TaskState.OPEN, stage="call"
-    )  # it may be the one they wait for
+    # It may be the one that a task waits for.
+    waiting = store.all_of(connection, TaskRecord, state=TaskState.OPEN, stage="call")
     return not any(task.kind.startswith("machine-") for task in waiting)

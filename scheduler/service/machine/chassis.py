@@ -26,19 +26,20 @@ ATTRIBUTES_LOCK: Final = "machine attributes"
 
 
 def bounded(attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """Without what is None. RequestError."""
+    """Return the attributes without those that are None. Raises RequestError if they are too large to store."""
     if len(json.dumps(dict(attributes))) > ATTRIBUTES_BYTES_MAX:
         raise RequestError(f"its fields may take at most {ATTRIBUTES_BYTES_MAX >> 10} KiB together")
     return {name: value for name, value in attributes.items() if value is not None}
 
 
 def if_exist_ok(connection: Connection, kind: type[R], request: Any, chosen: str) -> R | None:
-    """A `find` for `repeatable`."""
+    """Return the record with the id `chosen`, if it exists and the request has `exist_ok`. A `find` for `repeatable`."""
     return store.find(connection, kind, chosen) if request.exist_ok else None
 
 
 @handles(ListChassis)
 async def list_chassis(request: ListChassis, context: Context) -> tuple[ChassisRecord, ...]:
+    """Return all chassis, oldest first, or only the one with the request's id."""
     found = await context.read(lambda connection: store.filtered(connection, ChassisRecord, id=request.id))
     return tuple(sorted(found, key=lambda each: each.created_s))
 
@@ -56,9 +57,12 @@ async def create_chassis(request: CreateChassis, context: Context) -> ChassisRec
 
 @handles(EditChassis)
 async def edit_chassis(request: EditChassis, context: Context) -> ChassisRecord:
+    """Merge the attributes that the request's `edit` returns into those of a chassis. None removes one."""
+
     def edit(transaction: TransactionContext) -> ChassisRecord:
         record = store.get(transaction.connection, ChassisRecord, request.name, lock=True)
-        attributes = bounded({**record.attributes, **request.edit(dict(record.attributes))})
+        changed = request.edit(dict(record.attributes))
+        attributes = bounded({**record.attributes, **changed})
         values: dict[str, Any] = {"attributes": attributes, "updated_s": transaction.now_s}
         store.change(transaction.connection, ChassisRecord, record.id, **values)
         return replace(record, **values)
@@ -68,8 +72,11 @@ async def edit_chassis(request: EditChassis, context: Context) -> ChassisRecord:
 
 @handles(DeleteChassis)
 async def delete_chassis(request: DeleteChassis, context: Context) -> None:
+    """Delete a chassis. Raises RequestError if a machine is still in it."""
+
     def delete(transaction: TransactionContext) -> None:
-        store.lock_name(connection := transaction.connection, ATTRIBUTES_LOCK)
+        connection = transaction.connection
+        store.lock_name(connection, ATTRIBUTES_LOCK)
         record = store.get(connection, ChassisRecord, request.name)
         for machine in store.all_of(connection, MachineRecord):
             if machine.attributes.get("chassis_uuid") == record.id:

@@ -32,44 +32,71 @@ _APPROVE: Final = (
 
 
 def machine_details(connection: Connection, machine_id: str, now_s: float) -> MachineDetails:
-    return _details(connection, Fleet.read(connection, now_s), store.get(connection, MachineRecord, machine_id))
+    """Read a machine as clients see it: with its BMC, MACs, running installer and open task."""
+    fleet = Fleet.read(connection, now_s)
+    return _details(connection, fleet, store.get(connection, MachineRecord, machine_id))
 
 
 def _details(connection: Connection, fleet: Fleet, machine: MachineRecord) -> MachineDetails:
-    installer, task = fleet.installer_of(machine), open_task(connection, machine.id)
+    """Gather what clients see of a machine, from a fleet that was read already. The log is left out."""
+    installer = fleet.installer_of(machine)
+    task = open_task(connection, machine.id)
     macs = tuple(sorted(mac for mac, owner in fleet.macs.items() if owner == machine.id))
     image = store.find(connection, ImageRecord, machine.image_id) if machine.image_id else None
-    return MachineDetails(
-        replace(machine, log=""),
-        store.find(connection, BmcRecord, machine.id),
-        macs,
-        image.name if image else "",
-        installer.id if installer else "",
-        installer is not None and installer.id == machine.approved_key,
-        _work(connection, machine, task, is_known=bool(macs or machine.system_uuid)) if task else None,
-    )
+    bmc = store.find(connection, BmcRecord, machine.id)
+    image_name = image.name if image else ""
+    key = installer.id if installer else ""
+    is_approved = installer is not None and installer.id == machine.approved_key
+    is_known = bool(macs or machine.system_uuid)
+    work = _work(connection, machine, task, is_known=is_known) if task else None
+    return MachineDetails(replace(machine, log=""), bmc, macs, image_name, key, is_approved, work)
 
 
 def _work(connection: Connection, machine: MachineRecord, task: TaskRecord, *, is_known: bool) -> MachineWork:
-    data, prompt = MachineData.of(task.data), ""
-    installer = store.find(connection, InstallerRecord, data.key)
-    is_ordered = installer is not None and installer.order_id == installer.status.report.order_id != ""
-    report = installer.status.report if installer and is_ordered and task.stage in ("write", "join") else Report()
-    if task.stage in ("call", "media-call") and not data.key:
-        prompt = _BUTTON if not data.has_bmc else "" if is_known else _APPROVE.format(shlex.quote(machine.name))
-    elif task.stage in ("leave", "start", "join") and not data.has_bmc and task.kind != "machine-erase":
-        prompt = "if it has booted from a USB stick, remove that now" * (not report.step)
-    if task.stage in ("call", "media-call", "join") and not report.step:
-        prompt = prompt or data.sighting
-    step = report.step or stage_text(task)
+    """Describe a machine's open task: its step, its progress, and what the operator should do.
+
+    `is_known` says that the machine has a MAC or a UUID, by which its installer can be recognized.
+    """
+    report = _report(connection, task)
     held = task.error if holds.is_held(task) else ""
-    step += f" ({task.error})" if task.error and not held else ""
-    is_waiting = task.stage in ("call", "media-call", "write", "join")
+    step = report.step or stage_text(task)
+    if task.error and not held:
+        step += f" ({task.error})"
     check = machine.hardware.check if task.kind == check_report.KIND else None
     if check and check.has_asked_network and task.stage == "call":
         step = "it boots from the network; waiting for the installer"
+    is_waiting = task.stage in ("call", "media-call", "write", "join")
+    prompt = _prompt(machine, task, report, is_known=is_known)
     failures = check_report.failures(check) if check else ()
     return MachineWork(task.id, step, is_waiting, prompt, report.done_bytes, report.total_bytes, held, failures)
+
+
+def _report(connection: Connection, task: TaskRecord) -> Report:
+    """Return the installer's report on the order that the task waits for; an empty one if there is none."""
+    installer = store.find(connection, InstallerRecord, MachineData.of(task.data).key)
+    if installer is None or not installer.order_id or task.stage not in ("write", "join"):
+        return Report()
+    report = installer.status.report
+    return report if report.order_id == installer.order_id else Report()
+
+
+def _prompt(machine: MachineRecord, task: TaskRecord, report: Report, *, is_known: bool) -> str:
+    """Say what the operator should do or check so that the task can go on. Empty if nothing."""
+    if report.step:  # the installer is at work
+        return ""
+    data = MachineData.of(task.data)
+    awaits_installer = task.stage in ("call", "media-call")
+    if awaits_installer and not data.key:
+        if not data.has_bmc:
+            return _BUTTON
+        if not is_known:
+            return _APPROVE.format(shlex.quote(machine.name))
+    boots_own_system = task.stage in ("leave", "start", "join") and task.kind != "machine-erase"
+    if boots_own_system and not data.has_bmc:
+        return "if it has booted from a USB stick, remove that now"
+    if awaits_installer or task.stage == "join":
+        return data.sighting
+    return ""
 
 
 @handles(ListMachines)
@@ -83,11 +110,16 @@ async def list_machines(request: ListMachines, context: Context) -> tuple[Machin
 
 @handles(ShowMachine)
 async def show_machine(request: ShowMachine, context: Context) -> MachineDetails:
-    return await context.read(lambda c: machine_details(c, find_machine(c, request.name).id, context.tools.now_s()))
+    def read(connection: Connection) -> MachineDetails:
+        machine = find_machine(connection, request.name)
+        return machine_details(connection, machine.id, context.tools.now_s())
+
+    return await context.read(read)
 
 
 @handles(ListNewcomers)
 async def list_newcomers(request: ListNewcomers, context: Context) -> tuple[Newcomer, ...]:
+    """Return the running installers that belong to no enrolled machine, and were not dismissed."""
     fleet = await context.read(lambda connection: Fleet.read(connection, context.tools.now_s()))
     waiting = (each for each in fleet.claimants.get("", ()) if each.order_id != DISMISSAL)
     return tuple(Newcomer(each.id, each.status.inventory, each.created_s) for each in waiting)
@@ -95,13 +127,16 @@ async def list_newcomers(request: ListNewcomers, context: Context) -> tuple[Newc
 
 @handles(ShowMachineLog)
 async def show_machine_log(request: ShowMachineLog, context: Context) -> str:
+    """Return the log of the machine's present installer, or else the one that its last task has kept."""
+
     def read(connection: Connection) -> str:
         machine = find_machine(connection, request.name)
         if task := open_task(connection, machine.id):
             installer = store.find(connection, InstallerRecord, MachineData.of(task.data).key)
-        else:  # after a failure the log that matters may be that of an earlier boot
-            is_kept = machine.fault and machine.log
-            installer = None if is_kept else Fleet.read(connection, context.tools.now_s()).installer_of(machine)
+        elif machine.fault and machine.log:  # after a failure the log that matters may be that of an earlier boot
+            return machine.log
+        else:
+            installer = Fleet.read(connection, context.tools.now_s()).installer_of(machine)
         return installer.log if installer else machine.log
 
     return await context.read(read)

@@ -43,9 +43,14 @@ _VALUE_CHARACTERS_MAX: Final = 240
 
 
 def masked(info: Mapping[str, Any]) -> dict[str, Any]:
-    """What may be kept. RequestError for a key that would be ignored."""
+    """Return `driver_info` as it may be stored: with MASK for passwords, and without empty values.
+
+    Raises RequestError for a key that would be ignored, and for a value that is no short text.
+    """
     for key, value in info.items():
-        if not any(key in each for each in KEYS.values()) and str(value) not in _AS_WE_DO.get(key, ()):
+        is_known = any(key in keys for keys in KEYS.values())
+        changes_nothing = str(value) in _AS_WE_DO.get(key, ())
+        if not is_known and not changes_nothing:
             raise RequestError(f"driver_info.{short(key)} is not supported; leave it out")
         if not isinstance(value, str | int) or len(str(value)) > _VALUE_CHARACTERS_MAX:
             raise RequestError(f"driver_info.{key} must be text of at most {_VALUE_CHARACTERS_MAX} characters")
@@ -53,17 +58,31 @@ def masked(info: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def without_stale_password(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:
-    """A sealed password goes only to the address, and under the checks, that it was given for, or to the first address."""
-    has_moved = any(f"{driver}_address" in old for driver in KEYS) and any(
-        str(old.get(key)) != str(new.get(key)) for key in _DESTINATION
-    )
-    return {key: value for key, value in new.items() if not (has_moved and key in _PASSWORDS and value == MASK)}
+    """Return `new`, but without its masked passwords if the BMC's address or checks differ from those of `old`.
+
+    A sealed password goes only to the address, and under the checks, that it was given for, or to the first address.
+    """
+    had_address = any(f"{driver}_address" in old for driver in KEYS)
+    has_moved = any(str(old.get(key)) != str(new.get(key)) for key in _DESTINATION)
+    if not (had_address and has_moved):
+        return dict(new)
+    return {key: value for key, value in new.items() if not (key in _PASSWORDS and value == MASK)}
 
 
 def password_of(driver: str, info: Mapping[str, Any], sealed: str) -> str:
-    """The password from now on; empty if there is none. RequestError."""
-    given = {key: sealed if info[key] == MASK else str(info[key]) for key in _PASSWORDS if info.get(key, "") != ""}
-    new = {password for key, password in given.items() if info[key] != MASK}
+    """Return the BMC's password from now on; empty if there is none. MASK in `info` stands for `sealed`, the stored one.
+
+    Raises RequestError if `info` has a new password that differs from the driver's.
+    """
+    given = {}
+    new = set()
+    for key in _PASSWORDS:
+        value = info.get(key, "")
+        if value == MASK:
+            given[key] = sealed
+        elif value != "":
+            given[key] = str(value)
+            new.add(str(value))
     password = given.get(f"{driver}_password") or min(new or given.values(), default="")
     if new - {password}:
         raise RequestError(f"a machine has one BMC password, so {' and '.join(_PASSWORDS)} must be the same")
@@ -71,32 +90,50 @@ def password_of(driver: str, info: Mapping[str, Any], sealed: str) -> str:
 
 
 def missing(driver: str, info: Mapping[str, Any]) -> str:
-    """Why the driver has no login yet; empty if it has one or needs none."""
+    """Say which keys the driver still lacks for a login; empty if it has them all or needs none."""
     needed = [f"{driver}_{word}" for word in ("address", "username", "password") if driver in KEYS]
     absent = [key for key in needed if key not in info]
     return f"driver_info lacks {', '.join(absent)}" if absent else ""
 
 
 def login_of(driver: str, info: Mapping[str, Any], password: str) -> BmcLogin | None:
-    """None while something is missing. RequestError."""
+    """Make a BMC's login from the driver's keys in `driver_info`. None while something is missing. Raises RequestError."""
     if driver not in KEYS or missing(driver, info) or not password:
         return None
     own = {key.removeprefix(f"{driver}_"): str(value) for key, value in info.items() if key in KEYS[driver]}
-    address, check = own["address"], own.get("verify_ca", "true")
-    if driver == "ipmi":
-        port = f":{own['port']}" if "port" in own else ""
-        cipher = f"?cipher={own['cipher_suite']}" if "cipher_suite" in own else ""
-        url = f"ipmi://{f'[{address}]' if ':' in address else address}{port}{cipher}"
-    elif "://" in (host := address.removeprefix("https://")):
-        raise RequestError("driver_info.redfish_address must begin with https://")
-    else:
-        url = f"redfish://{host.rstrip('/').removesuffix('/redfish/v1')}/{own.get('system_id', '').lstrip('/')}"
-    verify = _VERIFY.get(check.lower()) or (check if check.startswith("pin:") else f"ca:{check}")
+    url = _ipmi_url(own) if driver == "ipmi" else _redfish_url(own)
+    verify = _verify_of(own.get("verify_ca", "true"))
     return BmcLogin(BmcAddress.parse(url), own["username"], password, verify)
 
 
+def _ipmi_url(keys: Mapping[str, str]) -> str:
+    """Make a BMC's URL from the `ipmi_` keys of `driver_info`, which are given without that prefix."""
+    address = keys["address"]
+    host = f"[{address}]" if ":" in address else address
+    port = f":{keys['port']}" if "port" in keys else ""
+    cipher = f"?cipher={keys['cipher_suite']}" if "cipher_suite" in keys else ""
+    return f"ipmi://{host}{port}{cipher}"
+
+
+def _redfish_url(keys: Mapping[str, str]) -> str:
+    """Make a BMC's URL from the `redfish_` keys of `driver_info`, which are given without that prefix."""
+    host = keys["address"].removeprefix("https://")
+    if "://" in host:
+        raise RequestError("driver_info.redfish_address must begin with https://")
+    host = host.rstrip("/").removesuffix("/redfish/v1")
+    system = keys.get("system_id", "").lstrip("/")
+    return f"redfish://{host}/{system}"
+
+
+def _verify_of(verify_ca: str) -> str:
+    """Translate Ironic's `redfish_verify_ca` into `BmcLogin.verify`."""
+    if verify_ca.lower() in _VERIFY:
+        return _VERIFY[verify_ca.lower()]
+    return verify_ca if verify_ca.startswith("pin:") else f"ca:{verify_ca}"
+
+
 def with_bmc(info: Mapping[str, Any], bmc: BmcRecord | None) -> dict[str, Any]:
-    """The kept keys, unless the BMC was set in another way since."""
+    """Return the `driver_info` to show: the stored keys, or those of the machine's BMC if that was set in another way since."""
     if bmc is None:
         return dict(info)
     address = BmcAddress.parse(bmc.url)

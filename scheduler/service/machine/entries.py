@@ -25,7 +25,7 @@ from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 from scheduler.requests.machine_parts import CreateMachineEntry, EditMachineEntry
 from scheduler.service.machine import driver_info
 from scheduler.service.machine.chassis import ATTRIBUTES_LOCK, bounded, if_exist_ok
-from scheduler.service.machine.enrolment import MACHINES_MAX
+from scheduler.service.machine.enrolment import IN_USE, MACHINES_MAX
 from scheduler.service.repeats import id_of, repeatable
 from scheduler.service.service import Context, handles
 from scheduler.tasks.tasks import open_task
@@ -41,7 +41,7 @@ _COLUMNS: Final = {
 
 
 def entry_of(machine: MachineRecord, bmc: BmcRecord | None) -> dict[str, Any]:
-    """It has no password."""
+    """Return a machine's entry: the fields that Ironic's clients set, under their names. It has no password."""
     return {
         **machine.attributes,
         **{name: getattr(machine, column) for name, column in _COLUMNS.items()},
@@ -53,6 +53,7 @@ def entry_of(machine: MachineRecord, bmc: BmcRecord | None) -> dict[str, Any]:
 @handles(CreateMachineEntry)
 @repeatable(MachineRecord, id_of, find=if_exist_ok)
 async def create_machine_entry(request: CreateMachineEntry, context: Context) -> str:
+    """Create a machine from the fields of an Ironic client, and return its id."""
     if not context.tools.has_format_4():
         raise WrongStateForThis("machines need all nodes to run this release; run `ringstead upgrade finish`")
 
@@ -72,8 +73,11 @@ async def create_machine_entry(request: CreateMachineEntry, context: Context) ->
 
 @handles(EditMachineEntry)
 async def edit_machine_entry(request: EditMachineEntry, context: Context) -> None:
+    """Pass a machine's entry to the request's `edit`, and store the changes that it returns: all of them, or none."""
+
     def edit(transaction: TransactionContext) -> None:
-        store.lock_name(connection := transaction.connection, ATTRIBUTES_LOCK)
+        connection = transaction.connection
+        store.lock_name(connection, ATTRIBUTES_LOCK)
         machine = store.named(connection, MachineRecord, request.name, lock=True)
         old = entry_of(machine, store.find(connection, BmcRecord, machine.id))
         _change(connection, context.secrets, machine, old, request.edit(old))
@@ -89,19 +93,16 @@ def _change(
     old: dict[str, Any],
     changes: Mapping[str, Any],
 ) -> None:
+    """Check `changes` to a machine's entry `old`, and store the new entry, with the BMC that follows from it."""
     new = {**old, **changes}
     new["name"] = check_name("machine", new["name"] or machine.id)
-    if new["name"] != machine.name and any(
-        new["name"] in (each.id, each.name) and each.id != machine.id
-        for each in store.matching(connection, MachineRecord, new["name"])
-    ):
-        raise store.NameTaken(f"there is a machine {new['name']!r} already")
+    if new["name"] != machine.name:
+        for other in store.matching(connection, MachineRecord, new["name"]):
+            if new["name"] in (other.id, other.name) and other.id != machine.id:
+                raise store.NameTaken(f"there is a machine {new['name']!r} already")
     _check_references(connection, machine, old, new)
-    if (
-        new["protected"]
-        and not machine.is_protected
-        and machine.state not in (MachineState.DEPLOYED, MachineState.NODE)
-    ):
+    becomes_protected = new["protected"] and not machine.is_protected
+    if becomes_protected and machine.state not in IN_USE:
         raise WrongStateForThis(f"machine {machine.name} is {machine.state.value}; only a deployed one is protected")
     for switch in ("protected", "maintenance"):
         if not new[switch]:
@@ -118,17 +119,23 @@ def _change(
 
 
 def _check_references(connection: Connection, machine: MachineRecord, old: dict[str, Any], new: dict[str, Any]) -> None:
-    if (chassis := new.get("chassis_uuid")) and not store.find(connection, ChassisRecord, chassis):
+    """Check that the new entry's chassis exists, and that a machine and an instance have at most one of each other."""
+    chassis = new.get("chassis_uuid")
+    if chassis and not store.find(connection, ChassisRecord, chassis):
         raise RequestError(f"there is no chassis {chassis!r}")
-    if (instance := new.get("instance_uuid")) and instance != (present := old.get("instance_uuid")):
-        if present:
-            raise InUse(f"machine {machine.name} is reserved for instance {present}")
-        for other in store.all_of(connection, MachineRecord):
-            if other.attributes.get("instance_uuid") == instance:
-                raise InUse(f"instance {instance} has machine {other.name} already")
+    instance = new.get("instance_uuid")
+    present = old.get("instance_uuid")
+    if not instance or instance == present:
+        return
+    if present:
+        raise InUse(f"machine {machine.name} is reserved for instance {present}")
+    for other in store.all_of(connection, MachineRecord):
+        if other.attributes.get("instance_uuid") == instance:
+            raise InUse(f"instance {instance} has machine {other.name} already")
 
 
 def _check_driver(connection: Connection, machine: MachineRecord, driver: str) -> None:
+    """Check that `driver` exists, and that the machine's driver and BMC may be changed now. Raises RequestError and Busy."""
     if driver not in DRIVERS:
         raise RequestError(f"driver {short(driver)!r} is not one of {', '.join(DRIVERS)}")
     if open_task(connection, machine.id):
@@ -139,7 +146,8 @@ def _check_driver(connection: Connection, machine: MachineRecord, driver: str) -
         raise RequestError(f"{FAKE_DRIVER} erases nothing, so undeploy machine {machine.name} before this change")
 
 
-def _sealed(connection: Connection, secrets: PoolSecrets, machine: MachineRecord) -> str:
+def _stored_password(connection: Connection, secrets: PoolSecrets, machine: MachineRecord) -> str:
+    """Return the stored password of the machine's BMC; empty if there is none, or it cannot be read."""
     with suppress(SecretUnreadable):
         return secrets.open_bmc(connection, machine.id, machine.name)
     return ""
@@ -148,7 +156,8 @@ def _sealed(connection: Connection, secrets: PoolSecrets, machine: MachineRecord
 def _set_bmc(
     connection: Connection, secrets: PoolSecrets, machine: MachineRecord, driver: str, info: Mapping[str, Any]
 ) -> None:
-    password = driver_info.password_of(driver, info, _sealed(connection, secrets, machine))
+    """Store the BMC and the password that follow from `driver_info`. The machine has no BMC while that is incomplete."""
+    password = driver_info.password_of(driver, info, _stored_password(connection, secrets, machine))
     login = driver_info.login_of(driver, driver_info.masked(info), password)
     store.remove(connection, BmcRecord, machine.id)
     if login:
@@ -161,9 +170,14 @@ def _set_bmc(
 
 
 def _check_unused(connection: Connection, login: BmcLogin) -> None:
-    """An address without a Redfish system may mean any of that BMC."""
+    """Raise RequestError if another machine or a host has this BMC.
+
+    An address without a Redfish system may mean any system of that BMC.
+    """
     ours = login.address
-    for other in (BmcAddress.parse(each.url) for each in store.all_of(connection, BmcRecord)):
+    for record in store.all_of(connection, BmcRecord):
+        other = BmcAddress.parse(record.url)
+        is_same_bmc = (other.protocol, other.host, other.port) == (ours.protocol, ours.host, ours.port)
         is_same_system = other.system == ours.system or not (other.system and ours.system)
-        if (other.protocol, other.host, other.port) == (ours.protocol, ours.host, ours.port) and is_same_system:
+        if is_same_bmc and is_same_system:
             raise RequestError(f"{other} is the BMC of another machine or of a host")

@@ -35,20 +35,28 @@ VIF: Final = "vif"
 
 
 def _oldest_first(connection: Connection, **filters: str) -> tuple[MachinePortRecord, ...]:
-    return tuple(sorted(store.filtered(connection, MachinePortRecord, **filters), key=lambda each: each.created_s))
+    """Return the machines' ports whose fields match `filters`, oldest first. An empty filter matches all."""
+    ports = store.filtered(connection, MachinePortRecord, **filters)
+    return tuple(sorted(ports, key=lambda port: port.created_s))
 
 
 def _checked(connection: Connection, port: MachinePortRecord) -> MachinePortRecord:
+    """Return a port as it may be stored, with its MAC in the usual form. Locks its machine.
+
+    Raises InUse if another port has the MAC.
+    """
     mac = parse_mac(port.mac)
     store.lock_name(connection, ATTRIBUTES_LOCK)
     store.get(connection, MachineRecord, port.machine_id, lock=True)
     for other in store.all_of(connection, MachinePortRecord, mac=mac):
         if other.id != port.id:
-            raise InUse(f"machine {store.get(connection, MachineRecord, other.machine_id).name} has {mac} already")
+            owner = store.get(connection, MachineRecord, other.machine_id)
+            raise InUse(f"machine {owner.name} has {mac} already")
     return replace(port, mac=mac, attributes=bounded(port.attributes))
 
 
 def _require_unused(connection: Connection, port: MachinePortRecord) -> None:
+    """Raise RequestError if the port has a VIF, and Busy if its machine has an open task."""
     if vif := port.attributes.get(VIF):
         raise RequestError(f"port {port.mac} has the VIF {vif}; detach that first")
     if open_task(connection, port.machine_id):
@@ -56,6 +64,7 @@ def _require_unused(connection: Connection, port: MachinePortRecord) -> None:
 
 
 def _save(transaction: TransactionContext, port: MachinePortRecord) -> MachinePortRecord:
+    """Store a changed port with the time of the change, and return it so."""
     port = replace(port, updated_s=transaction.now_s)
     store.change(transaction.connection, MachinePortRecord, port.id, **asdict(port))
     return port
@@ -81,8 +90,11 @@ async def create_machine_port(request: CreateMachinePort, context: Context) -> M
 
 @handles(EditMachinePort)
 async def edit_machine_port(request: EditMachinePort, context: Context) -> MachinePortRecord:
+    """Replace a port by what the request's `edit` makes of it. One that is in use keeps its machine and its MAC."""
+
     def edit(transaction: TransactionContext) -> MachinePortRecord:
-        store.lock_name(connection := transaction.connection, ATTRIBUTES_LOCK)
+        connection = transaction.connection
+        store.lock_name(connection, ATTRIBUTES_LOCK)
         old = store.get(connection, MachinePortRecord, request.name)
         new = _checked(connection, request.edit(old))
         if (new.machine_id, new.mac) != (old.machine_id, old.mac):
@@ -95,7 +107,8 @@ async def edit_machine_port(request: EditMachinePort, context: Context) -> Machi
 @handles(DeleteMachinePort)
 async def delete_machine_port(request: DeleteMachinePort, context: Context) -> None:
     def delete(transaction: TransactionContext) -> None:
-        _require_unused(transaction.connection, store.get(transaction.connection, MachinePortRecord, request.name))
+        port = store.get(transaction.connection, MachinePortRecord, request.name)
+        _require_unused(transaction.connection, port)
         store.remove(transaction.connection, MachinePortRecord, request.name)
 
     await context.request(delete)
@@ -103,26 +116,35 @@ async def delete_machine_port(request: DeleteMachinePort, context: Context) -> N
 
 @handles(AttachMachineVif)
 async def attach_machine_vif(request: AttachMachineVif, context: Context) -> None:
+    """Make a free port of a network the machine's VIF: on the machine's port that is named, or else on its oldest."""
+
     def attach(transaction: TransactionContext) -> None:
-        store.lock_name(connection := transaction.connection, ATTRIBUTES_LOCK)
-        machine, ports = store.named(connection, MachineRecord, request.name), _oldest_first(connection)
+        connection = transaction.connection
+        store.lock_name(connection, ATTRIBUTES_LOCK)
+        machine = store.named(connection, MachineRecord, request.name)
+        ports = _oldest_first(connection)
         vif = references.owned(connection, PortRecord, request.port, "")
-        if vif.server_id or not vif.standalone or any(each.attributes.get(VIF) == vif.id for each in ports):
+        is_attached = any(each.attributes.get(VIF) == vif.id for each in ports)
+        if vif.server_id or not vif.standalone or is_attached:
             raise InUse(f"port {vif.id} is in use")
         own = [each for each in ports if each.machine_id == machine.id]
         if any(VIF in each.attributes for each in own):
             raise RequestError(f"machine {machine.name} has a VIF, and can have only one")
-        if not (fitting := [each for each in own if request.machine_port_id in ("", each.id)]):
+        port = next((each for each in own if request.machine_port_id in ("", each.id)), None)
+        if port is None:
             raise RequestError(f"machine {machine.name} has no port for this VIF; create one first")
-        _save(transaction, replace(fitting[0], attributes={**fitting[0].attributes, VIF: vif.id}))
+        _save(transaction, replace(port, attributes={**port.attributes, VIF: vif.id}))
 
     await context.request(attach)
 
 
 @handles(DetachMachineVif)
 async def detach_machine_vif(request: DetachMachineVif, context: Context) -> None:
+    """Detach a machine's VIF. If the request names none, a machine without a VIF is no error."""
+
     def detach(transaction: TransactionContext) -> None:
-        store.lock_name(connection := transaction.connection, ATTRIBUTES_LOCK)
+        connection = transaction.connection
+        store.lock_name(connection, ATTRIBUTES_LOCK)
         machine = store.named(connection, MachineRecord, request.name)
         for port in _oldest_first(connection, machine_id=machine.id):
             if VIF in port.attributes and request.port in ("", port.attributes[VIF]):

@@ -35,6 +35,8 @@ _BUTTONS: Final = {
 
 
 async def _read(context: Context, name: str, *, must_be_idle: bool) -> tuple[MachineRecord, BmcLogin | None]:
+    """Return a machine and its BMC's login, if it has one. With `must_be_idle`, raise Busy if it has an open task."""
+
     def read(transaction: TransactionContext) -> tuple[MachineRecord, BmcLogin | None]:
         machine = find_machine(transaction.connection, name)
         if must_be_idle:
@@ -46,6 +48,10 @@ async def _read(context: Context, name: str, *, must_be_idle: bool) -> tuple[Mac
 
 @handles(PowerMachine)
 async def power_machine(request: PowerMachine, context: Context) -> MachineDetails:
+    """Change a machine's power through its BMC, or only read it if the request has no change. Store the state that is seen.
+
+    Without `force`, a node that the cluster cannot spare is not stopped.
+    """
     if request.change not in _BUTTONS:
         raise RequestError(f"{short(request.change)!r} is not on, off, cycle or shutdown")
     stops = request.change not in ("", "on")
@@ -74,6 +80,7 @@ async def power_machine(request: PowerMachine, context: Context) -> MachineDetai
 
 
 async def _switch(request: PowerMachine, context: Context, machine: MachineRecord, login: BmcLogin) -> str:
+    """Make the requested change of power through the BMC, and return the state afterwards: `on` or `off`."""
     from scheduler.bmc import power  # commands import this module, and need no HTTP client
 
     bmc = power.connect(login)
@@ -88,18 +95,23 @@ async def _switch(request: PowerMachine, context: Context, machine: MachineRecor
                     await trio.sleep(power.POLL_S)
 
     if request.change not in ("", "on"):
-        await (stop() if request.force else stop_if_allowed(context.tools, machine, stop))
+        if request.force:
+            await stop()
+        else:
+            await stop_if_allowed(context.tools, machine, stop)
     if request.change in ("on", "cycle"):
         await power.power_on(login)
     return "off" if await bmc.is_off() else "on"
 
 
 def _bmc_needed(machine: MachineRecord) -> WrongStateForThis:
+    """Make the error for a request about the boot device of a machine without a BMC."""
     return WrongStateForThis(f"machine {machine.name} has no BMC: use the boot menu of its firmware")
 
 
 @handles(ShowBootDevice)
 async def show_boot_device(request: ShowBootDevice, context: Context) -> tuple[str, bool]:
+    """Return the boot device that the machine's BMC shows, and whether it is for all boots or only the next."""
     from scheduler.bmc import power
 
     machine, login = await _read(context, request.name, must_be_idle=False)
@@ -112,6 +124,7 @@ async def show_boot_device(request: ShowBootDevice, context: Context) -> tuple[s
 
 @handles(SetBootDevice)
 async def set_boot_device(request: SetBootDevice, context: Context) -> None:
+    """Tell an idle machine's BMC which device to boot from: the next time, or always."""
     from scheduler.bmc import power
 
     if request.device not in power.BOOT_DEVICES:

@@ -24,7 +24,15 @@ from scheduler.metal import check_report, installers
 from scheduler.metal.config_drive import ROOM_BYTES, seal_drives
 from scheduler.metal.disks import Consent, seen_as_empty
 from scheduler.metal.join_plan import JoinPlanner, dead_node
-from scheduler.metal.machines import change_check, change_machine, find_machine, login_of, node_of, release_address
+from scheduler.metal.machines import (
+    change_check,
+    change_machine,
+    find_machine,
+    ip_of,
+    login_of,
+    node_of,
+    release_address,
+)
 from scheduler.metal.power import check_known, site_of
 from scheduler.metal.tasks import marks
 from scheduler.networks.layout import read_port
@@ -71,6 +79,8 @@ class _Subject:
 
     @classmethod
     async def read(cls, context: Context, name: str) -> _Subject:
+        """Read an idle machine, with its cluster's nodes and boot service. Raises WrongStateForThis if nothing can be installed."""
+
         def read(transaction: TransactionContext) -> _Subject:
             connection = transaction.connection
             machine = _idle(transaction, name)
@@ -81,11 +91,13 @@ class _Subject:
         if subject.is_fake:
             return subject
         site = site_of(context.tools)
-        if not (nodes := await site.nodes()):
+        nodes = await site.nodes()
+        if not nodes:
             raise WrongStateForThis(
                 "machines are checked and installed only by a cluster of nodes; see docs/start/cluster.md"
             )
-        if (service := await site.boot_service()).system is None:
+        service = await site.boot_service()
+        if service.system is None:
             raise WrongStateForThis("the cluster has no installer; build it with `ringstead machine image`")
         return replace(subject, nodes=nodes, service=service)
 
@@ -95,20 +107,25 @@ class _Subject:
 
     @property
     def is_fake(self) -> bool:
+        """Whether it has Ironic's fake driver, for which only the record changes."""
         return self.machine.driver == FAKE_DRIVER
 
     @property
     def running_key(self) -> str:
-        """Of an installer that a task can use as it is. A BMC can start one that is approved."""
+        """The key of a running installer that a task can use as it is, or empty.
+
+        With a BMC an unapproved one is not used, since the BMC can start one that is approved.
+        """
         return self.shown.key if self.shown.is_approved or self.login is None else ""
 
     def check_no_node(self) -> None:
+        """Raise WrongStateForThis if the machine is a node of the cluster."""
         if node := node_of(self.machine, self.nodes):
             advice = f"`ringstead node drain {node.name}` and `node leave` take it out of the cluster"
             raise WrongStateForThis(f"machine {self.machine.name} is node {node.name}; {advice}")
 
     def check_disks(self, serials: Sequence[str], erase_devices: Sequence[str], bytes_min: int = 0) -> None:
-        """By the last inventory, if there is one."""
+        """Check that these disks may be overwritten, by the last inventory if there is one."""
         consent = Consent.of(self.machine, self.nodes, erase_devices)
         for serial in serials:
             if not serial.strip():
@@ -117,7 +134,7 @@ class _Subject:
                 consent.approve(inventory, serial, bytes_min)
 
     async def check_start(self, key: str, *, may_restart: bool) -> None:
-        """Whether the installer can be started, unless that of `key` is used."""
+        """Raise WrongStateForThis if no installer can be started on the machine. With a `key` none is needed: that one runs."""
         from scheduler.metal.tasks.booting import uses_media
 
         machine = self.machine
@@ -146,12 +163,17 @@ class _Subject:
     async def submit(
         self, kind: str, state: State, data: MachineData, check: Callable[[TransactionContext], object] = lambda _: None
     ) -> MachineDetails:
-        """`state` is the machine's while the task runs."""
-        machine, tools = self.machine, self.context.tools
-        mark = "" if self.is_fake else await site_of(tools).read_mark(machine.id)
+        """Start a task on the machine, which has `state` while that runs, and return the machine.
+
+        `check` runs first, in the same transaction. A fake machine gets no task, but its final state at once. Raises Busy if
+        the machine has changed since it was read.
+        """
+        machine = self.machine
+        mark = "" if self.is_fake else await site_of(self.context.tools).read_mark(machine.id)
 
         def submit(transaction: TransactionContext) -> MachineDetails:
-            connection, now_s = transaction.connection, transaction.now_s
+            connection = transaction.connection
+            now_s = transaction.now_s
             store.lock_name(connection, "machines")
             if _idle(transaction, machine.id).updated_s != machine.updated_s:
                 raise Busy(f"machine {machine.name} has just changed; repeat the command")
@@ -161,30 +183,40 @@ class _Subject:
                 return machine_details(connection, machine.id, now_s)
             check(transaction)
             self._check_others(connection, data)
-            more = MachineData(nonce=transaction.new_id(), earlier_mark=mark, has_bmc=self.login is not None)
+            nonce = transaction.new_id()
             earlier = Earlier(state=machine.state, disks=machine.disks, image_id=machine.image_id, setup=machine.setup)
-            transaction.submit(kind, machine.id, NO_PROJECT, **{**data, **replace(more, earlier=earlier)})
-            nonces = (mark.partition("/")[0], more.nonce)
+            common = MachineData(nonce=nonce, earlier_mark=mark, has_bmc=self.login is not None, earlier=earlier)
+            transaction.submit(kind, machine.id, NO_PROJECT, **{**data, **common})
+            nonces = (mark.partition("/")[0], nonce)
             change_machine(connection, machine.id, now_s, state=state, fault="", nonces=nonces)
             return machine_details(connection, machine.id, now_s)
 
         return await self.context.request(submit)
 
     def _check_others(self, connection: Connection, data: MachineData) -> None:
-        """Only one node is away at a time, and no two machines get one address or one node's place."""
+        """Raise Busy if the new task conflicts with an open task of another machine.
+
+        Only one node is away at a time, and no two machines get one address or one node's place.
+        """
+        ours = data.setup
         for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN):
             if not task.kind.startswith("machine-"):
                 continue
-            other, theirs = store.get(connection, MachineRecord, task.subject), MachineData.of(task.data).setup
-            if node_of(self.machine, self.nodes) and any(node.name == other.node for node in self.nodes):
+            other = store.get(connection, MachineRecord, task.subject)
+            theirs = MachineData.of(task.data).setup
+            other_is_node = any(node.name == other.node for node in self.nodes)
+            if other_is_node and node_of(self.machine, self.nodes):
                 raise Busy(f"node {other.node} is in the installer; wait until machine {other.name} is done")
-            if data.setup and theirs and data.setup.address.partition("/")[0] == theirs.address.partition("/")[0]:
+            if not (ours and theirs):
+                continue
+            if ip_of(ours) == ip_of(theirs):
                 raise Busy(f"machine {other.name} is being installed at {theirs.address}; give another --address")
-            if data.setup and theirs and data.setup.replaces == theirs.replaces != "":
+            if ours.replaces and ours.replaces == theirs.replaces:
                 raise Busy(f"machine {other.name} is replacing node {theirs.replaces} already")
 
 
 def _idle(transaction: TransactionContext, name: str) -> MachineRecord:
+    """Find and lock a machine. Raises Busy if it has an open task, and RequestError if it is in maintenance."""
     machine = find_machine(transaction.connection, name, lock=True)
     transaction.not_busy("machine", machine.name, machine.id)
     if machine.in_maintenance:
@@ -199,13 +231,18 @@ def _refuse_deployed(machine: MachineRecord) -> None:
 
 @handles(InspectMachine)
 async def inspect_machine(request: InspectMachine, context: Context) -> MachineDetails:
+    """Start the task that boots the installer and records the hardware. A machine that we have written keeps its state."""
     subject = await _Subject.read(context, request.name)
-    machine, key = subject.machine, "" if request.restart else subject.running_key
-    dead_node(subject.nodes, request.replaces)
+    key = "" if request.restart else subject.running_key
+    dead_node(subject.nodes, request.replaces)  # refuses a wrong name before the machine is started
     if not subject.is_fake:
         await subject.check_start(key, may_restart=request.restart)
-    states = (State.INSPECTING, State.AVAILABLE if request.provide else State.MANAGEABLE, State.INSPECT_FAILED)
-    during, done, failed = (machine.state,) * 3 if machine.state in _WRITTEN else states
+    if subject.machine.state in _WRITTEN:
+        during = done = failed = subject.machine.state
+    else:
+        during = State.INSPECTING
+        done = State.AVAILABLE if request.provide else State.MANAGEABLE
+        failed = State.INSPECT_FAILED
     earlier = {subject.shown.key: 0} if request.restart and subject.shown.key else {}
     data = MachineData(key=key, earlier_calls=earlier, ends_as=done.value, fails_as=failed.value)
     return await subject.submit("machine-inspect", during, data)
@@ -213,6 +250,7 @@ async def inspect_machine(request: InspectMachine, context: Context) -> MachineD
 
 @handles(CheckMachine)
 async def check_machine(request: CheckMachine, context: Context) -> MachineDetails:
+    """Start the task that tries each thing which an installation needs of the machine's BMC. It writes no disk."""
     all_ways = (check_report.NETWORK, check_report.MEDIA)
     if request.boot_from not in ("", *all_ways):
         raise RequestError(f"a machine boots from `network` or `media`, not from {short(request.boot_from)!r}")
@@ -221,7 +259,8 @@ async def check_machine(request: CheckMachine, context: Context) -> MachineDetai
     if not context.tools.has_format_5():  # an earlier controller could not run its task
         raise WrongStateForThis("a check needs all nodes to run this release; run `ringstead upgrade finish`")
     subject = await _Subject.read(context, request.name)
-    machine, login = subject.machine, subject.login
+    machine = subject.machine
+    login = subject.login
     _refuse_deployed(machine)
     subject.check_no_node()
     if login is None or subject.is_fake:
@@ -230,7 +269,8 @@ async def check_machine(request: CheckMachine, context: Context) -> MachineDetai
     skipped = check_report.skipped_ways(
         login.address.protocol, machine.boot_from, request.boot_from, has_netboot=bool(subject.service.interface)
     )
-    if not (ways := tuple(way for way in all_ways if way not in skipped)):
+    ways = tuple(way for way in all_ways if way not in skipped)
+    if not ways:
         raise WrongStateForThis(f"its BMC has no way to start the installer: {', and '.join(skipped.values())}")
     await subject.check_unused(login, "check", may_restart=request.restart)
     data = CheckData(
@@ -251,17 +291,21 @@ async def check_machine(request: CheckMachine, context: Context) -> MachineDetai
 
 @handles(DeployMachine)
 async def deploy_machine(request: DeployMachine, context: Context) -> MachineDetails:
+    """Check the request, and start the task that writes a cloud image and its config drives to one of the machine's disks."""
     from scheduler.metal.tasks.writing import check_image
 
     subject = await _Subject.read(context, request.name)
-    machine, data = subject.machine, MachineData(ends_as=State.DEPLOYED.value, fails_as=State.DEPLOY_FAILED.value)
+    machine = subject.machine
+    data = MachineData(ends_as=State.DEPLOYED.value, fails_as=State.DEPLOY_FAILED.value)
     if not request.rebuild:
         _refuse_deployed(machine)
     check_unprotected(machine)
     if subject.is_fake:
         return await subject.submit("machine-deploy", State.DEPLOYING, data)
     subject.check_no_node()
-    if (request.user_data or request.config_drive) and not (subject.login or subject.shown.is_approved):
+    has_secrets = request.user_data or request.config_drive
+    will_be_approved = subject.login or subject.shown.is_approved
+    if has_secrets and not will_be_approved:
         advice = f"boot the installer, and run `ringstead machine approve KEY {machine.name}`"
         raise WrongStateForThis(f"user data goes only to an approved installer; {advice}")
     image = await context.read(lambda connection: _image(connection, request, context.caller.project))
@@ -271,14 +315,20 @@ async def deploy_machine(request: DeployMachine, context: Context) -> MachineDet
     guest = await context.read(lambda connection: _guest(connection, request, subject.shown, context.tools.new_id()))
     drives = seal_drives(context.secrets, guest, request.network_data, request.config_drive)
     await subject.check_start(subject.running_key, may_restart=machine.state is State.DEPLOYED)
-    data = replace(data, key=subject.running_key, disks=(request.disk,), erase_devices=request.erase_devices)
-    data = replace(data, empty_disks=seen_as_empty(machine, data.disks), image=image.id, drives=drives)
-    return await subject.submit(
-        "machine-deploy",
-        State.DEPLOYING,
+    data = replace(
         data,
-        lambda t: references.find_image(t.connection, image.id, None, lock=True),
+        key=subject.running_key,
+        disks=(request.disk,),
+        erase_devices=request.erase_devices,
+        empty_disks=seen_as_empty(machine, [request.disk]),
+        image=image.id,
+        drives=drives,
     )
+
+    def lock_image(transaction: TransactionContext) -> None:
+        references.find_image(transaction.connection, image.id, None, lock=True)
+
+    return await subject.submit("machine-deploy", State.DEPLOYING, data, lock_image)
 
 
 def _image(connection: Connection, request: DeployMachine, own_project: str) -> ImageRecord:
@@ -290,7 +340,9 @@ def _image(connection: Connection, request: DeployMachine, own_project: str) -> 
 
 
 def _guest(connection: Connection, request: DeployMachine, shown: MachineDetails, instance_id: str) -> Guest:
-    machine, interfaces = shown.record, []
+    """Gather what cloud-init is told on the deployed machine: host name, SSH keys, user data and network interface."""
+    machine = shown.record
+    interfaces = []
     keys = tuple(dict.fromkeys(key.line for text in request.ssh_keys for key in public_keys(text)))
     if len(keys) > KEYS_MAX:
         raise RequestError(f"a machine takes at most {KEYS_MAX} SSH keys")
@@ -309,13 +361,20 @@ def _guest(connection: Connection, request: DeployMachine, shown: MachineDetails
 
 @handles(UndeployMachine)
 async def undeploy_machine(request: UndeployMachine, context: Context) -> MachineDetails:
+    """Start the task that erases the disks which we have written, and those that the request names.
+
+    If nothing is to be erased, the machine is released at once.
+    """
     subject = await _Subject.read(context, request.name)
-    machine, done = subject.machine, State.AVAILABLE if request.provide else State.MANAGEABLE
+    machine = subject.machine
+    done = State.AVAILABLE if request.provide else State.MANAGEABLE
     check_unprotected(machine)
     subject.check_no_node()
-    inventory = machine.hardware.inventory
-    present = [each for each in machine.disks if not inventory or any(d.serial == each for d in inventory.disks)]
-    disks = tuple(dict.fromkeys((*present, *request.disks)))
+    written = list(machine.disks)
+    if inventory := machine.hardware.inventory:
+        present = {disk.serial for disk in inventory.disks}
+        written = [serial for serial in written if serial in present]
+    disks = tuple(dict.fromkeys((*written, *request.disks)))
     if not (disks or subject.is_fake):
         if machine.state not in _FAILED and not machine.disks:
             raise RequestError(f"no disk of machine {machine.name} was written; name the disks to erase with --disk")
@@ -324,16 +383,23 @@ async def undeploy_machine(request: UndeployMachine, context: Context) -> Machin
         subject.check_disks(disks, request.erase_devices)
         await subject.check_start(subject.running_key, may_restart=machine.state in _WRITTEN)
     data = MachineData(
-        key=subject.running_key, disks=disks, erase_devices=request.erase_devices, is_quick=request.is_quick
+        key=subject.running_key,
+        disks=disks,
+        erase_devices=request.erase_devices,
+        is_quick=request.is_quick,
+        ends_as=done.value,
+        fails_as=State.ERASE_FAILED.value,
     )
-    return await subject.submit(
-        "machine-erase", State.ERASING, replace(data, ends_as=done.value, fails_as=State.ERASE_FAILED.value)
-    )
+    return await subject.submit("machine-erase", State.ERASING, data)
 
 
 def _release(transaction: TransactionContext, machine: MachineRecord, state: State) -> MachineDetails:
-    """Nothing is to be erased: the task failed before it wrote, or the disks were taken out."""
-    connection, now_s = transaction.connection, transaction.now_s
+    """Record a machine as unused, in `state`, without a task.
+
+    That is for when nothing is to be erased: its task failed before it wrote, or the disks were taken out.
+    """
+    connection = transaction.connection
+    now_s = transaction.now_s
     if _idle(transaction, machine.id).updated_s != machine.updated_s:
         raise Busy(f"machine {machine.name} has just changed; repeat the command")
     change_machine(
@@ -343,6 +409,7 @@ def _release(transaction: TransactionContext, machine: MachineRecord, state: Sta
 
 
 async def _planner(subject: _Subject, erase_devices: Sequence[str], replaces: str) -> JoinPlanner:
+    """Check that the machine may be installed as a node, and return the planner of its join."""
     machine = subject.machine
     _refuse_deployed(machine)
     check_unprotected(machine)
@@ -357,11 +424,15 @@ async def _planner(subject: _Subject, erase_devices: Sequence[str], replaces: st
 
 
 def _check_empty(connection: Connection, node: str) -> None:
-    """A host keeps its servers and its local volumes on its system disk, and may be unable to tell of them."""
+    """Raise WrongStateForThis if the node is a host that still has servers or local volumes, by the records.
+
+    A host keeps those on its system disk, and may be unable to tell of them.
+    """
     for host in hosts_of(connection, node):
         stores = store.all_of(connection, SrRecord, pool_id=host.pool_id, node=host.node)
         volume_count = sum(store.count_of(connection, VolumeRecord, sr_id=each.id) for each in stores)
-        if (server_count := store.count_of(connection, ServerRecord, host_id=host.id)) or volume_count:
+        server_count = store.count_of(connection, ServerRecord, host_id=host.id)
+        if server_count or volume_count:
             raise WrongStateForThis(
                 f"node {node} still has servers ({server_count}) or local volumes ({volume_count}); "
                 f"run `ringstead host evacuate {node} --wait`, and move or delete the rest"
@@ -370,34 +441,44 @@ def _check_empty(connection: Connection, node: str) -> None:
 
 @handles(PlanJoin)
 async def plan_join(request: PlanJoin, context: Context) -> JoinPlan:
+    """Return what a join with these options would do, for the operator to confirm. Nothing is changed."""
     subject = await _Subject.read(context, request.name)
     planner = await _planner(subject, request.erase_devices, request.replaces)
-    setup, key = planner.complete(request), subject.running_key
+    setup = planner.complete(request)
+    key = subject.running_key
     is_approved = subject.shown.is_approved or subject.login is not None
     return JoinPlan(subject.machine.name, setup, planner.inventory, key, is_approved, planner.warnings(setup))
 
 
 @handles(JoinMachine)
 async def join_machine(request: JoinMachine, context: Context) -> MachineDetails:
-    subject, setup = await _Subject.read(context, request.name), request.setup
-    planner, name = await _planner(subject, request.erase_devices, setup.replaces), subject.machine.name
+    """Check a confirmed plan again, and start the task that installs the machine and makes it a node."""
+    setup = request.setup
+    subject = await _Subject.read(context, request.name)
+    machine = subject.machine
+    planner = await _planner(subject, request.erase_devices, setup.replaces)
     planner.check(setup)
-    if request.key != subject.shown.key and (request.key or subject.login is None):
-        raise WrongStateForThis(f"machine {name} has restarted since the plan was made; repeat the command")
+    needs_running_installer = request.key or subject.login is None
+    if needs_running_installer and request.key != subject.shown.key:
+        raise WrongStateForThis(f"machine {machine.name} has restarted since the plan was made; repeat the command")
     if not request.key and subject.login is None:
-        raise WrongStateForThis(f"machine {name} has no BMC, and its installer does not run; inspect it first")
+        raise WrongStateForThis(f"machine {machine.name} has no BMC, and its installer does not run; inspect it first")
     await subject.check_start(request.key, may_restart=planner.own is not None)
     disks = (setup.system_disk, *setup.data_disks)
-    data = MachineData(key=request.key, setup=setup, disks=disks, erase_devices=request.erase_devices)
-    data = replace(data, ends_as=State.NODE.value, fails_as=State.JOIN_FAILED.value)
-    data = replace(
-        data, node=planner.own.name if planner.own else "", empty_disks=seen_as_empty(subject.machine, disks)
+    data = MachineData(
+        key=request.key,
+        setup=setup,
+        disks=disks,
+        erase_devices=request.erase_devices,
+        empty_disks=seen_as_empty(machine, disks),
+        node=planner.own.name if planner.own else "",
+        ends_as=State.NODE.value,
+        fails_as=State.JOIN_FAILED.value,
     )
 
     def approve(transaction: TransactionContext) -> None:
-        connection, machine_id = transaction.connection, subject.machine.id
-        change_machine(connection, machine_id, transaction.now_s, approved_key=request.key)
-        release_address(connection, machine_id, setup.address.partition("/")[0], transaction.now_s)
+        change_machine(transaction.connection, machine.id, transaction.now_s, approved_key=request.key)
+        release_address(transaction.connection, machine.id, ip_of(setup), transaction.now_s)
 
     return await subject.submit("machine-join", State.JOINING, data, approve)
 
@@ -409,9 +490,12 @@ def _tidies_up(task: TaskRecord) -> bool:
 
 @handles(AbortMachine)
 async def abort_machine(request: AbortMachine, context: Context) -> MachineDetails:
+    """Abort a machine's open task, and wait a few seconds for it to end. A check first restores what it has changed."""
+
     def abort(transaction: TransactionContext) -> TaskRecord:
         machine = find_machine(transaction.connection, request.name)
-        if (task := tasks.open_task(transaction.connection, machine.id)) is None:
+        task = tasks.open_task(transaction.connection, machine.id)
+        if task is None:
             raise RequestError(f"machine {machine.name} is {machine.state.value}, and has no task to abort")
         if _tidies_up(task):
             change_check(transaction.connection, machine.id, lambda check: replace(check, is_stopping=True))
