@@ -31,7 +31,9 @@ _SET_BOOT_FLAGS: Final = (0x00, 0x08, 5)
 _GET_BOOT_FLAGS: Final = (0x00, 0x09, 5, 0, 0)
 _KEEP_BOOT_FLAGS: Final = (0x00, 0x08, 3, 0x08)
 """Otherwise the BMC forgets them unless the machine starts within 60 seconds."""
-_VALID, _PERSISTENT, _UEFI = 0x80, 0x40, 0x20
+_VALID: Final = 0x80
+_PERSISTENT: Final = 0x40
+_UEFI: Final = 0x20
 _DEVICES: Final = {"pxe": 0x04, "disk": 0x08, "cdrom": 0x14, "bios": 0x18}
 _DEVICE_MASK: Final = 0x3C
 _SUPERMICRO_UEFI_DISK: Final = 0x24
@@ -56,6 +58,8 @@ class _Refused(BmcRefusal):
 
 @dataclass(frozen=True, slots=True)
 class _Session:
+    """The cipher suite and the privilege level that a login asks for. An empty suite is left to ipmitool."""
+
     cipher: str
     level: str = "OPERATOR"
 
@@ -74,21 +78,29 @@ class Ipmi:
         return said.endswith("off")
 
     async def cut_power(self) -> None:
+        """Ask the BMC to switch the machine off at once. This does not wait until it is off."""
         await self._run("chassis", "power", "off")
 
     async def power_on(self) -> None:
+        """Ask the BMC to switch the machine on. This does not wait until it is on."""
         await self._run("chassis", "power", "on")
 
     async def shut_down(self) -> None:
+        """Ask the operating system to shut down, as the power button does."""
         await self._run("chassis", "power", "soft")
 
     async def set_boot_device(self, device: str, *, is_persistent: bool, is_uefi: bool | None = None) -> None:
+        """Set the boot flags for a device, and read them back. Without `is_uefi` the mode stays, or else is UEFI."""
         with suppress(_Refused):
             await self._raw(*_KEEP_BOOT_FLAGS)
         if is_uefi is None:  # the request must name a mode, and many servers have only UEFI
             now, _ = await self._boot_flags()
             is_uefi = bool(now & _UEFI or not now & _VALID)
-        flags = _VALID | _PERSISTENT * is_persistent | _UEFI * is_uefi
+        flags = _VALID
+        if is_persistent:
+            flags |= _PERSISTENT
+        if is_uefi:
+            flags |= _UEFI
         selector = _DEVICES[device]
         if device == "disk" and is_uefi and await self.vendor() is Vendor.SUPERMICRO:
             selector = _SUPERMICRO_UEFI_DISK
@@ -102,44 +114,60 @@ class Ipmi:
             raise BmcRefusal(f"{at} has accepted the boot device {device}, but shows {shown or 'none'}")
 
     async def boot_device(self) -> tuple[str, bool]:
+        """Return the device of the boot override, or empty for none or an unknown one, and whether it is persistent."""
         flags, selector = await self._boot_flags()
-        device = next((name for name, code in _DEVICES.items() if code == selector & _DEVICE_MASK), "")
-        if selector & _DEVICE_MASK == _SUPERMICRO_UEFI_DISK and await self.vendor() is Vendor.SUPERMICRO:
+        selector &= _DEVICE_MASK
+        device = next((name for name, code in _DEVICES.items() if code == selector), "")
+        if selector == _SUPERMICRO_UEFI_DISK and await self.vendor() is Vendor.SUPERMICRO:
             device = "disk"
-        return (device, bool(flags & _PERSISTENT)) if flags & _VALID and device else ("", False)
+        if not (flags & _VALID and device):
+            return "", False
+        return device, bool(flags & _PERSISTENT)
 
     async def clear_boot_device(self) -> None:
-        if (await self.boot_device())[0]:
-            await self._raw(*_SET_BOOT_FLAGS, 0, 0, 0, 0, 0)
-            if device := (await self.boot_device())[0]:
-                raise BmcRefusal(f"{self._login.address} keeps the boot device {device}")
+        """Remove the boot override, if there is one. Raises BmcRefusal if the BMC keeps it."""
+        device, _ = await self.boot_device()
+        if not device:
+            return
+        await self._raw(*_SET_BOOT_FLAGS, 0, 0, 0, 0, 0)
+        device, _ = await self.boot_device()
+        if device:
+            raise BmcRefusal(f"{self._login.address} keeps the boot device {device}")
 
     async def vendor(self) -> Vendor:
         with suppress(_Refused):
-            return vendor_by_number(int.from_bytes((await self._raw(*_GET_DEVICE_ID))[6:9], "little"))
+            device_id = await self._raw(*_GET_DEVICE_ID)
+            return vendor_by_number(int.from_bytes(device_id[6:9], "little"))
         return Vendor.OTHER
 
     async def identity(self) -> tuple[str, tuple[str, ...]]:
-        """The GUID is read in the byte order of SMBIOS, which most BMCs use, though IPMI specifies another."""
+        """Return the machine's UUID, or empty if the BMC does not tell, and no MACs.
+
+        The GUID is read in the byte order of SMBIOS, which most BMCs use, though IPMI specifies another.
+        """
         with suppress(_Refused, ValueError):
-            return system_uuid(str(UUID(bytes_le=await self._raw(*_GET_GUID)))), ()
+            guid = UUID(bytes_le=await self._raw(*_GET_GUID))
+            return system_uuid(str(guid)), ()
         return "", ()
 
     async def insert_media(self, url: str) -> None:
+        """Raise BmcRefusal: IPMI has no virtual media."""
         raise BmcRefusal(
             f"{self._login.address} has no virtual media; use its redfish:// URL, or boot from the network"
         )
 
     async def eject_media(self) -> None:
-        pass
+        """Do nothing: IPMI has no virtual media."""
 
     async def _boot_flags(self) -> tuple[int, int]:
+        """Read the first two bytes of the boot flags: the flags themselves, and the selector of the device."""
         answer = await self._raw(*_GET_BOOT_FLAGS)  # after the parameter's version and number
         if len(answer) < 4:
             raise BmcError(f"{self._login.address} does not say what the machine boots from")
         return answer[2], answer[3]
 
     async def _raw(self, *request: int) -> bytes:
+        """Send a raw IPMI request, and return the bytes of its answer."""
         said = await self._run("raw", *map(hex, request))
         try:
             return bytes.fromhex(said)
@@ -147,9 +175,11 @@ class Ipmi:
             raise BmcError(f"{self._login.address} gives a strange answer: {short(said)!r}") from None
 
     async def _run(self, *words: str) -> str:
-        """Run a command, with another cipher suite or a higher level if the BMC asks for that."""
-        at, failures = self._login.address, []
-        session, tried = self._session, set()
+        """Run a command of ipmitool and return its output. Retry with another cipher suite or a higher level if needed."""
+        at = self._login.address
+        session = self._session
+        tried = set()
+        failures = []
         with trio.move_on_after(TIMEOUT_S):
             while session not in tried:
                 tried.add(session)
@@ -160,20 +190,23 @@ class Ipmi:
                 said = done.stderr.decode(errors="replace")
                 failures.append(_failure(at, said))
                 session = _next_session(session, said, may_change_cipher=not at.cipher)
+        if not failures:
+            raise BmcError(f"{at} does not answer")
         # The level ADMINISTRATOR is only a guess, so its refusal says less than the one that has led to it.
-        raise next(
-            (each for each in failures if isinstance(each, BmcRefusal)),
-            failures[-1] if failures else BmcError(f"{at} does not answer"),
-        )
+        refusals = [each for each in failures if isinstance(each, BmcRefusal)]
+        raise refusals[0] if refusals else failures[-1]
 
     async def _ipmitool(self, session: _Session, words: tuple[str, ...]) -> CompletedProcess[bytes]:
-        login, at = self._login, self._login.address
+        """Run ipmitool once, with this session's options, and return the ended process, even a failed one."""
+        login = self._login
+        at = login.address
         program = shutil.which("ipmitool")
         if program is None:
             raise BmcError("IPMI needs ipmitool on the controller's machine: apt install ipmitool")
         command = [program, "-I", "lanplus", "-H", at.host, "-p", str(at.port), "-U", login.user, "-E", "-N2", "-R2"]
         command += ["-v", "-L", session.level]  # only with -v does it say why a login fails
-        command += ["-C", session.cipher] if session.cipher else []
+        if session.cipher:
+            command += ["-C", session.cipher]
         try:
             return await trio.run_process(
                 [*command, *words],
@@ -198,7 +231,7 @@ def _next_session(session: _Session, said: str, *, may_change_cipher: bool) -> _
 
 
 def _failure(at: BmcAddress, said: str) -> BmcError:
-    """Explain ipmitool's messages, of which the last one is mostly the least exact."""
+    """Turn the messages of a failed ipmitool into an error with advice. Its last message is mostly the least exact."""
     if found := _REQUEST_REFUSED.search(said):
         kind = BmcError if "busy" in found[1].lower() else _Refused
         return kind(f"{at} refuses the request: {short(found[1], 200)}")

@@ -30,7 +30,7 @@ class BmcRefusal(BmcError):
 
 @dataclass(frozen=True, slots=True)
 class BmcAddress:
-    """`system` is the path of a Redfish system, `cipher` an IPMI cipher suite. Both may be empty."""
+    """Where a BMC is. `system` is the path of a Redfish system, `cipher` an IPMI cipher suite. Both may be empty."""
 
     protocol: str
     host: str
@@ -40,20 +40,24 @@ class BmcAddress:
 
     @classmethod
     def parse(cls, url: str) -> BmcAddress:
-        """Raises RequestError, which does not quote the URL: it may hold a password."""
+        """Parse a `redfish://` or `ipmi://` URL. Raises RequestError, which does not quote it: it may hold a password."""
         wrong = RequestError("write the BMC as redfish://HOST[:PORT][/redfish/v1/Systems/ID] or ipmi://HOST[:PORT]")
         try:
             parts = urlsplit(url.strip())
-            protocol, host, port = parts.scheme, parts.hostname or "", parts.port
+            port = parts.port
         except ValueError:
             raise wrong from None
+        protocol = parts.scheme
+        host = parts.hostname or ""
         if "@" in parts.netloc:
             raise RequestError("give the BMC's user and password separately, not in its URL")
         if protocol not in _PORTS or not _HOST.fullmatch(host) or port == 0 or len(url) > _URL_CHARACTERS_MAX:
             raise wrong
-        system, cipher = parts.path.rstrip("/"), _CIPHER.fullmatch(parts.query)
-        if (system and (protocol == "ipmi" or not PATH.fullmatch(system))) or parts.fragment:
+        system = parts.path.rstrip("/")
+        is_redfish_system = protocol == "redfish" and PATH.fullmatch(system)
+        if (system and not is_redfish_system) or parts.fragment:
             raise wrong
+        cipher = _CIPHER.fullmatch(parts.query)
         if parts.query and (protocol != "ipmi" or not cipher):
             raise RequestError("a BMC's URL takes only one option, for IPMI: ?cipher=N, with N from 1 to 17")
         return cls(protocol, host, port or _PORTS[protocol], system, cipher[1] if cipher else "")
@@ -61,12 +65,16 @@ class BmcAddress:
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
         port = "" if self.port == _PORTS[self.protocol] else f":{self.port}"
-        return f"{self.protocol}://{host}{port}{self.system}{f'?cipher={self.cipher}' if self.cipher else ''}"
+        query = f"?cipher={self.cipher}" if self.cipher else ""
+        return f"{self.protocol}://{host}{port}{self.system}{query}"
 
 
 @dataclass(frozen=True, slots=True)
 class BmcLogin:
-    """`verify` is as for a pool: `system`, `pin:SHA256`, `ca:FILE` or `off`. Raises RequestError."""
+    """All that is needed to log in to a BMC. Making one checks it, and raises RequestError.
+
+    `verify` is as for a pool: `system`, `pin:SHA256`, `ca:FILE` or `off`.
+    """
 
     address: BmcAddress
     user: str
@@ -79,7 +87,8 @@ class BmcLogin:
         if not self.password or not self.password.isprintable():
             raise RequestError("the BMC needs a password of one line")
         kind, _, value = self.verify.partition(":")
-        if self.verify not in ("system", "off") and not (kind in ("pin", "ca") and value and value.isprintable()):
+        names_certificate = kind in ("pin", "ca") and value and value.isprintable()
+        if self.verify not in ("system", "off") and not names_certificate:
             raise RequestError("the certificate check must be system, pin:SHA256, ca:FILE or off")
         if kind == "pin" and not re.fullmatch(r"[0-9a-f]{64}", self.fingerprint):
             raise RequestError("a BMC's fingerprint is one SHA-256: 64 hexadecimal digits, with or without colons")
@@ -93,11 +102,17 @@ class BmcLogin:
     def fingerprint(self) -> str:
         """The pinned certificate, without the label and the colons that openssl prints; empty if none is pinned."""
         kind, _, value = self.verify.partition(":")
-        return value.rpartition("=")[2].replace(":", "").strip().lower() if kind == "pin" else ""
+        if kind != "pin":
+            return ""
+        digits = value.rpartition("=")[2]
+        return digits.replace(":", "").strip().lower()
 
 
 def system_uuid(said: object) -> str:
-    """A machine's UUID in lower case. Empty for anything else, and for all zeros or ones, by which SMBIOS says "none"."""
+    """Return the UUID that a BMC gives for its machine, in lower case.
+
+    Empty for anything else, and for all zeros or ones, by which SMBIOS says "none".
+    """
     try:
         uuid = UUID(str(said))
     except ValueError:

@@ -5,12 +5,14 @@ Invariant: a machine counts as off only when its BMC says so. That it has accept
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final, Protocol
 
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.bmc.ipmi import Ipmi
 from scheduler.bmc.login import BmcAddress, BmcError, BmcLogin
 from scheduler.bmc.redfish import Redfish
@@ -28,15 +30,15 @@ class Bmc(Protocol):
     async def is_off(self) -> bool: ...
 
     async def cut_power(self) -> None:
-        """Ask for it, without a shutdown of the operating system."""
+        """Ask the BMC to switch the machine off, without a shutdown of the operating system. This does not wait."""
         ...
 
     async def power_on(self) -> None:
-        """Ask for it. Some BMCs refuse that for a machine that is on."""
+        """Ask the BMC to switch the machine on. This does not wait. Some BMCs refuse it for a machine that is on."""
         ...
 
     async def shut_down(self) -> None:
-        """Ask the operating system to, as the power button does. It may ignore that."""
+        """Ask the operating system to shut down, as the power button does. It may ignore that."""
         ...
 
     async def set_boot_device(self, device: str, *, is_persistent: bool, is_uefi: bool | None = None) -> None:
@@ -47,7 +49,10 @@ class Bmc(Protocol):
         ...
 
     async def boot_device(self) -> tuple[str, bool]:
-        """One of BOOT_DEVICES, or empty for none or another; and whether it holds for later boots too."""
+        """Return the device of the boot override, and whether it holds for later boots too.
+
+        The device is one of BOOT_DEVICES, or empty for none or another.
+        """
         ...
 
     async def clear_boot_device(self) -> None:
@@ -57,7 +62,7 @@ class Bmc(Protocol):
     async def vendor(self) -> Vendor: ...
 
     async def identity(self) -> tuple[str, tuple[str, ...]]:
-        """The machine's UUID and MAC addresses, in lower case. Either is empty if the BMC does not tell."""
+        """Return the machine's UUID and MAC addresses, in lower case. Either is empty if the BMC does not tell."""
         ...
 
     async def insert_media(self, url: str) -> None:
@@ -73,14 +78,19 @@ class Bmc(Protocol):
 
 
 def connect(login: BmcLogin) -> Bmc:
+    """Return a client for the BMC's protocol. Nothing is sent until one of its methods is called."""
     return Redfish(login) if login.address.protocol == "redfish" else Ipmi(login)
 
 
 async def try_login(login: BmcLogin) -> tuple[BmcAddress, bool]:
-    """The address with the path of its Redfish system, and whether the power is off. Raises BmcError."""
+    """Log in to a BMC. Return its address with the path of its Redfish system, and whether the power is off.
+
+    Raises BmcError.
+    """
     bmc = connect(login)
     is_off = await bmc.is_off()
-    return replace(login.address, system=await bmc.system() if isinstance(bmc, Redfish) else ""), is_off
+    system = await bmc.system() if isinstance(bmc, Redfish) else ""
+    return replace(login.address, system=system), is_off
 
 
 async def prefer_disk(bmc: Bmc, *, is_uefi: bool | None) -> None:
@@ -91,18 +101,21 @@ async def prefer_disk(bmc: Bmc, *, is_uefi: bool | None) -> None:
 
 
 async def power_off(login: BmcLogin) -> None:
-    """Return once the BMC says that the power is off. Raises BmcError."""
+    """Cut the machine's power, and wait until the BMC says that it is off. Raises BmcError."""
     await _switch(login, off=True)
 
 
 async def power_on(login: BmcLogin) -> None:
-    """Return once the BMC no longer says that the power is off. Raises BmcError."""
+    """Switch the machine on, and wait until the BMC no longer says that it is off. Raises BmcError."""
     await _switch(login, off=False)
 
 
 async def _switch(login: BmcLogin, *, off: bool) -> None:
-    bmc, why = connect(login), "it does not answer"
-    wanted, other = ("off", "on") if off else ("on", "off")
+    """Switch the power off or on, unless it is so, and wait up to POWER_OFF_S for the BMC to confirm it."""
+    bmc = connect(login)
+    why = "it does not answer"
+    wanted = "off" if off else "on"
+    other = "on" if off else "off"
     with trio.move_on_after(POWER_OFF_S):
         if await bmc.is_off() == off:
             return
@@ -114,12 +127,11 @@ async def _switch(login: BmcLogin, *, off: bool) -> None:
                 if await bmc.is_off() == off:
                     return
             raise
-        while True:
+        async for _ in polls(math.inf, POLL_S):
             try:
                 if await bmc.is_off() == off:
                     return
                 why = f"it says that the power is still {other}"
             except BmcError as error:  # many are slow to answer while the power changes
                 why = str(error)
-            await trio.sleep(POLL_S)
     raise BmcError(f"{login.address} has not confirmed within {POWER_OFF_S:g} s that the power is {wanted}: {why}")

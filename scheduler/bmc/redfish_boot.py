@@ -61,13 +61,13 @@ class _State:
 
     @property
     def boot(self) -> Page:
-        """Give what holds for the next boot."""
+        """The `Boot` properties that hold for the next boot: the system's, overridden by pending settings."""
         pending = self.settings.boot if self.settings else {}
         return self.system.boot | {name: value for name, value in pending.items() if value is not None}
 
 
 def target_for(device: str, system: Page, boot: Page) -> str:
-    """Name a boot device as this system does."""
+    """Return this system's Redfish target for one of our boot devices, such as `Pxe` for `pxe`."""
     is_supermicro = vendor_by_name(system.get("Manufacturer")) is Vendor.SUPERMICRO
     if device == "cdrom" and is_supermicro and str(system.get("Model")).lower() not in _SUPERMICRO_WITH_CD:
         listed = boot.get(f"{_TARGET}@Redfish.AllowableValues")
@@ -90,12 +90,14 @@ def request_forms(vendor: Vendor, boot: Page, target: str, mode: str | None, *, 
         forms += [{_TARGET: target, _ENABLED: duration} | each for each in modes]
         if boot.get(_ENABLED) == duration:  # some refuse the value that they have
             forms.append({_TARGET: target} | modes[0])
-    return [form for index, form in enumerate(forms) if form not in forms[:index]]
+    return [form for index, form in enumerate(forms) if form not in forms[:index]]  # each only once
 
 
 def clearing_forms(vendor: Vendor, boot: Page) -> list[Page]:
     """List the values of `Boot` that may end an override. They name the mode first, so that no BMC resets it."""
-    modes: list[Page] = [{_MODE: boot[_MODE]}, {}] if boot.get(_MODE) and vendor is not Vendor.DELL else [{}]
+    modes: list[Page] = [{}]
+    if boot.get(_MODE) and vendor is not Vendor.DELL:
+        modes.insert(0, {_MODE: boot[_MODE]})
     ends: list[Page] = [{_TARGET: "None", _ENABLED: "Disabled"}, {_ENABLED: "Disabled"}, {_TARGET: "None"}]
     return [end | mode for end in ends for mode in modes]
 
@@ -112,32 +114,37 @@ def difference(boot: Page, target: str, modes: tuple[object, ...]) -> str:
 
 
 class BootOverride:
-    """That of the system at `path`. All methods raise BmcError."""
+    """The boot override of the system at `path`. All methods raise BmcError."""
 
     def __init__(self, service: Service, path: str) -> None:
         self._service = service
         self._path = path
 
     async def read(self) -> tuple[str, bool]:
-        """See `Bmc.boot_device`."""
+        """Return the override's device, or empty for none or an unknown one, and whether it is persistent."""
         state = await self._state()
         if state.vendor is Vendor.DELL and (found := await self._dell_attributes(state)):
             attributes = part(found.page, "Attributes")
             if attributes[_DELL_DEVICE] == _DELL_VIRTUAL_CD:
                 return "cdrom", attributes.get(_DELL_ONCE) == "Disabled"
-        device, enabled = _DEVICES.get(str(state.boot.get(_TARGET)), ""), state.boot.get(_ENABLED)
-        return (device, enabled == "Continuous") if device and enabled in ("Once", "Continuous") else ("", False)
+        device = _DEVICES.get(str(state.boot.get(_TARGET)), "")
+        enabled = state.boot.get(_ENABLED)
+        if not device or enabled not in ("Once", "Continuous"):
+            return "", False
+        return device, enabled == "Continuous"
 
     async def set(self, device: str, *, is_persistent: bool, is_uefi: bool | None) -> None:
-        """See `Bmc.set_boot_device`."""
+        """Set the override to a device, trying forms of the request until the BMC shows it. See `Bmc.set_boot_device`."""
         state = await self._state()
         if state.vendor is Vendor.DELL:
             if device != "cdrom":
                 await self._leave_dell_cd(state)
             elif await self._choose_dell_cd(state, is_persistent=is_persistent):
                 return
-        target, old_mode = target_for(device, state.system.page, state.boot), state.boot.get(_MODE)
-        mode = old_mode if is_uefi is None else "UEFI" if is_uefi else "Legacy"
+        target = target_for(device, state.system.page, state.boot)
+        mode = old_mode = state.boot.get(_MODE)
+        if is_uefi is not None:
+            mode = "UEFI" if is_uefi else "Legacy"
         refusals: list[RequestRefused] = []
         for form in request_forms(state.vendor, state.boot, target, mode, is_persistent=is_persistent):
             try:
@@ -148,10 +155,11 @@ class BootOverride:
         raise refusals[0]
 
     async def clear(self) -> None:
-        """See `Bmc.clear_boot_device`."""
+        """Remove the override, trying forms of the request until the BMC shows none."""
 
         async def is_cleared() -> bool:
-            return not (await self.read())[0]
+            device, _ = await self.read()
+            return not device
 
         state = await self._state()
         if state.vendor is Vendor.DELL:
@@ -170,25 +178,29 @@ class BootOverride:
         raise refusals[0] if refusals else RequestRefused(f"{self._service.address} keeps its boot override")
 
     async def _apply(self, form: Page, modes: tuple[object, ...]) -> None:
-        """Write one form, and read it back. Raises RequestRefused if the BMC does not show it."""
-        differences = ["", ""]
+        """Write one form of the override, and read it back. Raises RequestRefused if the BMC does not show it.
+
+        `modes` are the firmware's modes that the BMC may show afterwards; any, if there are none.
+        """
+        target = form[_TARGET]
+        shown = ""
 
         async def is_shown() -> bool:
+            nonlocal shown
             state = await self._state()
-            differences[:] = (difference(each, form[_TARGET], modes) for each in (state.boot, state.system.boot))
-            return not all(differences)
+            shown = difference(state.boot, target, modes)
+            return not shown or not difference(state.system.boot, target, modes)
 
         accepted = await self._write(form)
         if not await comes_true(is_shown, SHOWN_S_MAX):
             at = self._service.address
-            raise RequestRefused(
-                f"{at} has accepted the boot target {form[_TARGET]}, but shows {differences[0]}{accepted.remark}"
-            )
+            raise RequestRefused(f"{at} has accepted the boot target {target}, but shows {shown}{accepted.remark}")
 
     async def _write(self, form: Page) -> Accepted:
         """Write each property to the resource for settings if that shows it, and otherwise to the system."""
         state = await self._state()  # for its ETags
-        system, settings = state.system, state.settings
+        system = state.system
+        settings = state.settings
         if settings is None:
             return await self._patch(system, form)
         pending = {name: value for name, value in form.items() if name in settings.boot}
@@ -204,15 +216,20 @@ class BootOverride:
         return await self._patch(settings, pending) if pending else accepted
 
     async def _patch(self, resource: _Resource, boot: Page) -> Accepted:
+        """Send these `Boot` properties to a resource. Wait for the BMC's task, or until the resource shows them."""
+
         async def is_written() -> bool:  # a task for pending settings may end only with the next boot
-            return boot.items() <= part(await self._service.get(resource.path), "Boot").items()
+            page = await self._service.get(resource.path)
+            return boot.items() <= part(page, "Boot").items()
 
         return await self._service.patch(resource.path, resource.page, {"Boot": boot}, TASK_S_MAX, is_written)
 
     async def _state(self) -> _State:
+        """Read the system afresh, and its resource for pending settings if it has one."""
         system = _Resource(self._path, await self._service.get(self._path))
         link = part(system.page, "@Redfish.Settings", "SettingsObject")
-        return _State(system, await self._optional(self._service.path(link)) if link else None)
+        settings = await self._optional(self._service.path(link)) if link else None
+        return _State(system, settings)
 
     async def _optional(self, path: str) -> _Resource | None:
         """Read a resource that the standard request can do without. None if the BMC does not show it."""
@@ -221,7 +238,10 @@ class BootOverride:
         return None
 
     async def _choose_dell_cd(self, state: _State, *, is_persistent: bool) -> bool:
-        """Choose the virtual drive; Dell's `Cd` is the physical one. False if the BMC has no way of its own."""
+        """Make a Dell boot from its virtual drive, by Dell's own attributes; the standard `Cd` is its physical drive.
+
+        Returns False if the BMC has no such way.
+        """
         wanted = {_DELL_ONCE: "Disabled" if is_persistent else "Enabled", _DELL_DEVICE: _DELL_VIRTUAL_CD}
         if state.boot.get(_ENABLED) != "Disabled" and state.boot.get(_TARGET) not in (None, "None"):
             with suppress(RequestRefused):  # the standard override would compete with it
@@ -238,19 +258,23 @@ class BootOverride:
         return False
 
     async def _leave_dell_cd(self, state: _State) -> None:
+        """Set a Dell's first boot device back to normal, if it is the virtual drive."""
         attributes = await self._dell_attributes(state)
         if attributes and part(attributes.page, "Attributes")[_DELL_DEVICE] == _DELL_VIRTUAL_CD:
             await self._set_dell_attributes(attributes, {_DELL_DEVICE: "Normal"})
 
     async def _dell_attributes(self, state: _State) -> _Resource | None:
+        """Find the resource of a Dell's manager that has the attribute for the first boot device; None if there is none."""
         for manager in self._managers(state):
-            for path in (f"{manager}/Oem/Dell/DellAttributes/{manager.rpartition('/')[2]}", f"{manager}/Attributes"):
+            manager_id = manager.rpartition("/")[2]
+            for path in (f"{manager}/Oem/Dell/DellAttributes/{manager_id}", f"{manager}/Attributes"):
                 found = await self._optional(path)
                 if found and _DELL_DEVICE in part(found.page, "Attributes"):
                     return found
         return None
 
     async def _set_dell_attributes(self, attributes: _Resource, wanted: Page) -> None:
+        """Write attributes of a Dell's manager, and read them back. Raises RequestRefused if it does not show them."""
         service = self._service
 
         async def is_shown() -> bool:
@@ -263,7 +287,10 @@ class BootOverride:
             )
 
     async def _import_dell_attributes(self, action: Page, manager_id: str, wanted: Page) -> None:
-        """Set attributes that can't be read back, so only the end of the task confirms them."""
+        """Set a Dell's attributes by importing a configuration.
+
+        They can't be read back, so only the end of the task confirms them.
+        """
         names = {"#".join(name.rsplit(".", 1)): value for name, value in wanted.items()}
         elements = "".join(f'<Attribute Name="{name}">{value}</Attribute>' for name, value in names.items())
         component = f"<Component FQDD={quoteattr(manager_id)}>{elements}</Component>"
@@ -277,5 +304,6 @@ class BootOverride:
             raise RequestRefused(f"{at} has not set {_DELL_DEVICE}{accepted.remark}; look at its job queue")
 
     def _managers(self, state: _State) -> list[str]:
+        """Return the paths of the system's managers, which are its BMCs."""
         links = part(state.system.page, "Links").get("ManagedBy")
         return [path.rstrip("/") for path in self._service.paths(links)]

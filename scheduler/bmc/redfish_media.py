@@ -45,15 +45,17 @@ class _Drive:
         return bool(self.page.get("Image") if inserted is None else inserted)
 
     def action(self, name: str) -> Page:
+        """Return the description of one of the drive's actions; empty if it has none of that name."""
         return part(self.page, "Actions", name)
 
     def rank(self) -> tuple[bool, str]:
-        """Put drives with the action first, each kind in the order of its numbers."""
-        return not self.action(_INSERT), re.sub(r"\d+", lambda digits: digits[0].zfill(8), self.path)
+        """Return a sort key: drives with the action InsertMedia come first, each kind in the order of its numbers."""
+        padded_path = re.sub(r"\d+", lambda digits: digits[0].zfill(8), self.path)
+        return not self.action(_INSERT), padded_path
 
 
 def amended(body: Page, refusal: RequestRefused) -> Page:
-    """Add the parameters of InsertMedia that a refusal asks for. Supermicro's X11 would refuse them."""
+    """Return the body of InsertMedia with the parameters that a refusal asks for. Supermicro's X11 would refuse them."""
     added: Page = {}
     if refusal.mentions("TransferProtocolType"):
         added["TransferProtocolType"] = body["Image"].partition(":")[0].upper()
@@ -69,15 +71,16 @@ def amended(body: Page, refusal: RequestRefused) -> Page:
 
 
 class VirtualMedia:
-    """Those of the system at `path`. All methods raise BmcError."""
+    """The virtual CD drives of the system at `path`. All methods raise BmcError."""
 
     def __init__(self, service: Service, path: str) -> None:
         self._service = service
         self._path = path
 
     async def insert(self, url: str) -> None:
-        """See `Bmc.insert_media`."""
-        at, system = self._service.address, await self._service.get(self._path)
+        """Empty all drives, and put the image at `url` into the first that takes it: as it is, or else with https://."""
+        at = self._service.address
+        system = await self._service.get(self._path)
         drives = await self._drives(system)
         if not drives:
             raise BmcRefusal(f"{at} has no virtual CD drive; boot from the network or from a USB stick")
@@ -88,8 +91,9 @@ class VirtualMedia:
         if not paths:
             raise stuck[drives[0].path]
         refusals: dict[str, RequestRefused] = {}
+        https_url = re.sub("^http://", "https://", url)
         with trio.move_on_after(INSERT_S_MAX):
-            for image in dict.fromkeys((url, re.sub("^http://", "https://", url))):
+            for image in dict.fromkeys((url, https_url)):
                 for path in paths:
                     try:
                         return await self._insert(path, image)
@@ -100,8 +104,9 @@ class VirtualMedia:
         raise BmcRefusal(_failure_text(url, refusals))
 
     async def eject(self) -> None:
-        """See `Bmc.eject_media`."""
-        stuck = await self._eject_all(await self._drives(await self._service.get(self._path)))
+        """Empty all drives. Raises RequestRefused if one stays loaded."""
+        system = await self._service.get(self._path)
+        stuck = await self._eject_all(await self._drives(system))
         if stuck:
             raise next(iter(stuck.values()))
 
@@ -109,20 +114,23 @@ class VirtualMedia:
         """List the CD drives of the system or, as before Redfish 2020.4, of its manager."""
         service = self._service
         paths = await service.members(system, "VirtualMedia")
-        for manager in () if paths else service.paths(part(system, "Links").get("ManagedBy")):
-            paths += await service.members(await service.get(manager), "VirtualMedia")
+        if not paths:
+            for manager in service.paths(part(system, "Links").get("ManagedBy")):
+                paths += await service.members(await service.get(manager), "VirtualMedia")
         drives = [await self._drive(path) for path in paths]
         takes_cd = [drive for drive in drives if re.search("'(CD|DVD)'", str(drive.page.get("MediaTypes")))]
         return sorted(takes_cd, key=_Drive.rank)
 
     async def _drive(self, path: str) -> _Drive:
+        """Read the drive at `path` afresh."""
         return _Drive(path, await self._service.get(path))
 
     async def _shows(self, path: str, *, is_loaded: bool) -> bool:
+        """Tell whether the drive at `path` is now loaded, or empty, as `is_loaded` asks."""
         return (await self._drive(path)).is_loaded == is_loaded
 
     async def _insert(self, path: str, url: str) -> None:
-        """Raises RequestRefused if this drive does not take this URL."""
+        """Put an image into one drive, and wait until the drive shows it. Raises RequestRefused if it refuses the URL."""
         is_loaded = partial(self._shows, path, is_loaded=True)
         accepted = await self._send_image(path, url)
         if not await comes_true(is_loaded, SHOWN_S_MAX):
@@ -132,7 +140,9 @@ class VirtualMedia:
             raise RequestRefused(f"{at} has accepted the image, but {path} stays empty{accepted.remark}")
 
     async def _send_image(self, path: str, url: str) -> Accepted:
-        drive, server_error_count = await self._drive(path), 0
+        """Send the request that inserts an image. Repeat it with what a refusal asks for, and after a server error."""
+        drive = await self._drive(path)
+        server_error_count = 0
         action = drive.action(_INSERT)
         # Lenovo's drives have no action, and attach nothing without `Inserted`.
         body: Page = {"Image": url} if action else {"Image": url, "Inserted": True, "WriteProtected": True}
@@ -143,8 +153,10 @@ class VirtualMedia:
                     return await self._service.post(action, body, MEDIA_TIMEOUT_S)
                 return await self._service.patch(path, drive.page, body, MEDIA_TIMEOUT_S, is_loaded)
             except RequestRefused as refusal:
-                server_error_count += refusal.status == 500
-                if action and (fuller := amended(body, refusal)) != body:
+                if refusal.status == 500:
+                    server_error_count += 1
+                fuller = amended(body, refusal) if action else body
+                if fuller != body:
                     body = fuller
                 elif refusal.status == 500 and server_error_count < _SERVER_ERRORS_MAX:
                     await pause()  # Dell's eject ends later than its drive shows
@@ -163,6 +175,7 @@ class VirtualMedia:
         return stuck
 
     async def _eject(self, drive: _Drive) -> None:
+        """Empty one drive, and wait until it shows that. Raises RequestRefused if it keeps its image."""
         is_empty = partial(self._shows, drive.path, is_loaded=False)
         try:
             accepted = await self._send_eject(drive)
@@ -175,6 +188,7 @@ class VirtualMedia:
             raise RequestRefused(f"{at} has accepted the eject, but {drive.path} keeps its image{accepted.remark}")
 
     async def _send_eject(self, drive: _Drive) -> Accepted:
+        """Send the request that empties a drive: its action EjectMedia, or a PATCH if it has none."""
         if action := drive.action(_EJECT):
             return await self._service.post(action, {}, SHOWN_S_MAX)
         return await self._service.patch(drive.path, drive.page, {"Image": None, "Inserted": False}, SHOWN_S_MAX)
@@ -186,6 +200,7 @@ def _more_telling(earlier: RequestRefused | None, later: RequestRefused) -> Requ
 
 
 def _failure_text(url: str, refusals: dict[str, RequestRefused]) -> str:
+    """Say why no drive took the image, from the refusals of its URL and of that with https://, and what to check."""
     first, *others = dict.fromkeys(map(str, refusals.values()))
     with_https = "".join(f"; with https://, {other}" for other in others)
     advice = f"check that the BMC reaches {url}, and, if it takes only https://, that it trusts the cluster's CA"

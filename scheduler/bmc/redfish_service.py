@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
@@ -27,9 +28,11 @@ from urllib3 import make_headers
 from urllib3.connection import HTTPSConnection
 from urllib3.exceptions import HTTPError, SSLError
 
+from ringstead_common.control_characters import remove_unprintable
 from ringstead_common.messages import short
+from ringstead_common.tls import client_context, unchecked_context
+from ringstead_common.trio_waiting import polls
 from scheduler.bmc.login import PATH, BmcError, BmcLogin, BmcRefusal
-from storage_node.tls_trust import client_context
 
 Page = dict[str, Any]
 Condition = Callable[[], Awaitable[bool]]
@@ -59,7 +62,7 @@ class RequestRefused(BmcRefusal):
         self._body = body.lower()
 
     def mentions(self, *names: str) -> bool:
-        """Whether the answer has one of these words. Services differ in which of its fields names a parameter."""
+        """Tell whether the answer has one of these words, in any case and in any field: services differ in that."""
         return any(name.lower().encode() in self._body for name in names)
 
 
@@ -80,6 +83,7 @@ class _Answer:
     data: bytes
 
     def json(self) -> Page | None:
+        """Return the body as a JSON object; None if it is anything else."""
         try:
             page = json.loads(self.data)
         except (ValueError, RecursionError):
@@ -87,20 +91,23 @@ class _Answer:
         return page if isinstance(page, dict) else None
 
     def reason(self) -> str:
-        """Give the messages of an error or a task on one line, after a colon; empty if there are none."""
+        """Return the messages of an error or a task on one line, after a colon; empty if there are none."""
         page = self.json() or {}
         error = part(page, "error")
         details = error.get("@Message.ExtendedInfo") or page.get("@Message.ExtendedInfo") or page.get("Messages")
-        messages = [part(each) for each in (details if isinstance(details, list) else [details])]
+        if not isinstance(details, list):
+            details = [details]
+        messages = [part(each) for each in details]
         grave = [each for each in messages if each.get("Severity") != "OK"] or messages
         texts = [each.get("Message") or each.get("MessageId") for each in grave]  # iLO gives only the id
-        said = " ".join(dict.fromkeys(str(text) for text in texts if text)) or str(error.get("message") or "")
-        line = "".join(filter(str.isprintable, " ".join(said.split()))).rstrip(".")
+        distinct = dict.fromkeys(str(text) for text in texts if text)
+        said = " ".join(distinct) or str(error.get("message") or "")
+        line = remove_unprintable(" ".join(said.split())).rstrip(".")
         return f": {short(line, _REASON_CHARACTERS_MAX)}" if line else ""
 
 
 class Service:
-    """One BMC. All methods raise BmcError."""
+    """A client of one BMC's Redfish service. All methods raise BmcError."""
 
     def __init__(self, login: BmcLogin) -> None:
         self.address = login.address
@@ -108,6 +115,7 @@ class Service:
         self._needs_older_ciphers = False
 
     async def get(self, path: str) -> Page:
+        """Fetch the resource at `path`, with its ETag under `@odata.etag`."""
         return self._page(await self._request("GET", path))
 
     async def members(self, page: Page, collection: str) -> list[str]:
@@ -118,9 +126,11 @@ class Service:
         return [] if answer.status in _NOT_OFFERED else self.paths(self._page(answer).get("Members"))
 
     def paths(self, links: object) -> list[str]:
+        """Return the paths in a list of links, at most MEMBERS_MAX; none if it is no list."""
         return [self.path(each) for each in links[:MEMBERS_MAX]] if isinstance(links, list) else []
 
     def path(self, holder: object, key: str = "@odata.id") -> str:
+        """Return the path that a JSON object has under `key`. Raises BmcError unless it is below /redfish/v1/."""
         path = part(holder).get(key)
         if not isinstance(path, str) or not PATH.fullmatch(path):
             raise BmcError(f"{self.address} gives no usable {key!r}; is it a Redfish service?")
@@ -139,7 +149,8 @@ class Service:
         Some services demand the page's ETag. Of those, some refuse the weak one that they gave.
         """
         etag = page.get("@odata.etag")
-        etag = etag if isinstance(etag, str) and etag.isascii() and etag.isprintable() else ""
+        if not (isinstance(etag, str) and etag.isascii() and etag.isprintable()):
+            etag = ""
         for each in dict.fromkeys((etag, etag.removeprefix("W/"), "*")):
             answer = await self._request("PATCH", path, changes, each, max(wait_s, TIMEOUT_S))
             if answer.status not in _PRECONDITIONS:
@@ -147,15 +158,19 @@ class Service:
         return await self._follow(answer, wait_s, is_done)
 
     async def _follow(self, answer: _Answer, wait_s: float, is_done: Condition | None) -> Accepted:
-        """Wait for the task that an answer with status 202 names ("Asynchronous operations")."""
+        """Check the answer to a change. If it has status 202, wait up to `wait_s` for its task, or until `is_done`.
+
+        See "Asynchronous operations" in the specification.
+        """
         self._check(answer)
-        named = (answer.location, (answer.json() or {}).get("@odata.id"))
+        page = answer.json() or {}
+        named = (answer.location, page.get("@odata.id"))
         task = next((each for each in named if isinstance(each, str) and PATH.fullmatch(each)), "")
         if answer.status != 202 or not task:
             return Accepted(answer.reason())
         why = f": its task has not ended within {wait_s:g} s"
         with trio.move_on_after(wait_s):
-            while True:
+            async for _ in polls(math.inf, POLL_S):
                 try:
                     seen = await self._request("GET", task)
                     if is_done is not None and _is_ambiguous(seen):
@@ -169,11 +184,14 @@ class Service:
                 with suppress(BmcError):
                     if is_done is not None and await is_done():
                         return Accepted()
-                await trio.sleep(POLL_S)
         return Accepted(why, has_ended=False)
 
     def _task_end(self, request: str, answer: _Answer) -> Accepted | None:
-        """Read a task, or its monitor, which ends by giving the request's own answer. None while it runs."""
+        """Return how a task has ended, by the answer to a look at it; None while it runs.
+
+        The answer may also be from the task's monitor, which ends by giving the request's own answer. Raises RequestRefused
+        if the task has failed.
+        """
         task = answer.json() or {}
         state = task.get("TaskState")
         if answer.status in (401, 403, 404, 410) and not state:  # it is gone, or not for this user to see
@@ -188,15 +206,22 @@ class Service:
         return None if is_running else Accepted(answer.reason())
 
     def _page(self, answer: _Answer) -> Page:
+        """Check an answer, and return its JSON, with the header ETag under `@odata.etag`."""
         self._check(answer)
-        if (page := answer.json()) is None:
+        page = answer.json()
+        if page is None:
             raise BmcError(f"{self.address} does not answer with JSON; is it a Redfish service?")
-        return page | ({"@odata.etag": answer.etag} if answer.etag else {})
+        if answer.etag:
+            page["@odata.etag"] = answer.etag
+        return page
 
     def _check(self, answer: _Answer) -> None:
+        """Raise unless the status is 2xx: BmcRefusal for the login, BmcError if the BMC is busy, or else RequestRefused."""
         if 200 <= answer.status < 300:
             return
-        at, user, reason = self.address, self._login.user, answer.reason()
+        at = self.address
+        user = self._login.user
+        reason = answer.reason()
         if answer.status in (401, 403) and b"PasswordChangeRequired" in answer.data:
             raise BmcRefusal(f"{at} wants a new password for {user}{reason}; change it on the BMC's web page")
         if answer.status == 403 and reason:
@@ -211,6 +236,7 @@ class Service:
     async def _request(
         self, method: str, path: str, body: Page | None = None, etag: str = "", timeout_s: float = TIMEOUT_S
     ) -> _Answer:
+        """Send a request from a thread, follow one redirect on the same BMC, and return the answer whatever its status."""
         exchange = partial(self._exchange, method, body=body, etag=etag, timeout_s=timeout_s)
         with trio.move_on_after(timeout_s):
             answer = await trio.to_thread.run_sync(exchange, path, abandon_on_cancel=True)
@@ -220,25 +246,33 @@ class Service:
         raise BmcError(f"{self.address} does not answer")
 
     def _exchange(self, method: str, path: str, *, body: Page | None, etag: str, timeout_s: float) -> _Answer:
+        """Send one request on a new connection, and read its answer. This blocks."""
         login = self._login
         headers = make_headers(basic_auth=f"{login.user}:{login.password}", basic_auth_encoding="utf-8")
         headers |= {"Accept": "application/json", "Content-Type": "application/json", "OData-Version": "4.0"}
-        headers |= {"If-Match": etag} if etag else {}
+        if etag:
+            headers["If-Match"] = etag
         try:
             with closing(self._connect()) as connection:
                 connection.timeout = timeout_s
                 data = None if body is None else json.dumps(body).encode()
                 connection.request(method, path, data, headers, preload_content=False)
                 with closing(connection.getresponse()) as got:
-                    moved, etag = urlsplit(got.headers.get("Location", "")).path, got.headers.get("ETag", "")
-                    return _Answer(f"{method} {path}", got.status, moved, etag, got.read(ANSWER_BYTES_MAX))
+                    return _Answer(
+                        request=f"{method} {path}",
+                        status=got.status,
+                        location=urlsplit(got.headers.get("Location", "")).path,
+                        etag=got.headers.get("ETag", ""),
+                        data=got.read(ANSWER_BYTES_MAX),
+                    )
         except (OSError, ValueError, HTTPError, HTTPException) as error:
             cause = error.__cause__ or error
             raise BmcError(f"{self.address} does not answer: {getattr(cause, 'strerror', '') or cause}") from error
 
     def _connect(self) -> HTTPSConnection:
         """Connect, and check the certificate. Older ciphers are offered only to a BMC that has refused Python's."""
-        at, pin = self.address, self._login.fingerprint or None
+        at = self.address
+        pin = self._login.fingerprint or None
         is_older = self._needs_older_ciphers
         context = self._context(self._login.verify)
         connection = HTTPSConnection(at.host, at.port, timeout=TIMEOUT_S, ssl_context=context, assert_fingerprint=pin)
@@ -262,11 +296,10 @@ class Service:
         return connection
 
     def _context(self, verify: str) -> ssl.SSLContext:
+        """Make the TLS context for a value of `BmcLogin.verify`. For a pin it checks nothing; the connection does."""
         kind, _, ca_file = verify.partition(":")
         if kind in ("pin", "off"):
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_NONE
+            context = unchecked_context()
         else:
             try:
                 context = client_context(ca_file=ca_file)
@@ -277,6 +310,7 @@ class Service:
         return context
 
     def _untrusted_text(self) -> str:
+        """Make the message for an untrusted certificate. It connects once more, without a check, to show the fingerprint."""
         at = self.address
         try:
             with (
@@ -293,13 +327,11 @@ class Service:
 
 
 async def comes_true(condition: Condition, wait_s: float) -> bool:
-    """Ask until the condition holds, or `wait_s` has passed. A slow BMC's answer still counts."""
-    deadline_s = trio.current_time() + wait_s
-    while not await condition():
-        if trio.current_time() >= deadline_s:
-            return False
-        await trio.sleep(POLL_S)
-    return True
+    """Poll a condition for up to `wait_s`, and tell whether it came to hold. A slow BMC's answer still counts."""
+    async for _ in polls(wait_s, POLL_S):
+        if await condition():
+            return True
+    return False
 
 
 async def pause() -> None:
@@ -308,7 +340,7 @@ async def pause() -> None:
 
 
 def part(page: object, *keys: str) -> Page:
-    """Find the object under these keys; empty if there is none."""
+    """Return the JSON object that is nested in `page` under these keys; an empty one if there is none."""
     for key in keys:
         page = page.get(key) if isinstance(page, dict) else None
     return page if isinstance(page, dict) else {}
@@ -321,5 +353,6 @@ def allowed(holder: Page, name: str, *values: str) -> str:
 
 
 def _is_ambiguous(answer: _Answer) -> bool:
-    """Whether an error may be that of the look at a task, and not that of the task."""
-    return (answer.status == 405 or answer.status >= 500) and "TaskState" not in (answer.json() or {})
+    """Tell whether an error may be that of the look at a task, and not that of the task."""
+    is_error = answer.status == 405 or answer.status >= 500
+    return is_error and "TaskState" not in (answer.json() or {})

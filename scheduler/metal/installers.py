@@ -15,9 +15,10 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from ringstead_common.control_characters import replace_unprintable
 from scheduler.formats import installer_protocol as protocol
 from scheduler.formats.installer_protocol import Call, Caller, Inventory, Order
-from scheduler.metal.recognition import bounded, owner_of, printable
+from scheduler.metal.recognition import bounded, owner_of
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, InstallerStatus, MachinePortRecord, MachineRecord
 from scheduler.records.secrets import PoolSecrets
@@ -100,7 +101,7 @@ def record_call(connection: Connection, call: Call, now_s: float) -> InstallerRe
         report=bounded(call.report),
     )
     log_lines = call.log[-protocol.LOG_CHARACTERS_MAX :].splitlines()
-    log = "\n".join(map(printable, log_lines))
+    log = "\n".join(replace_unprintable(line, " ") for line in log_lines)
     if before is None:
         _make_room(connection, now_s)
         record = InstallerRecord(key, status, now_s, now_s, log=log)

@@ -172,7 +172,7 @@ class JoinPlanner:
         return dead_node(self.nodes, self.replaces)
 
     def _check_membership(self, setup: NodeSetup) -> None:
-        """Check that the setup fits the cluster: its address is free, and a reinstalled node keeps zone, address and role."""
+        """Check that the setup fits the cluster: its address is free, and a reinstalled node keeps its place and role."""
         replaced = self._replaced()
         own = self.own
         kept = self.reinstalled
@@ -208,7 +208,7 @@ class JoinPlanner:
         )
 
     def _is_free(self, disk: Disk) -> bool:
-        """Tell whether a default may choose this disk: it is not removable, has a unique serial number, and holds nothing."""
+        """Tell whether a default may choose this disk: it is not removable, has a unique serial, and holds nothing."""
         is_unique = sum(other.serial == disk.serial for other in self.inventory.disks) == 1
         is_empty = not disk.contents or disk.is_spare or self._consent().is_unused(disk)
         return bool(disk.serial) and is_unique and is_empty and not disk.is_removable
@@ -293,8 +293,9 @@ class JoinPlanner:
         address = _interface(text)
         subnets = []  # the prefix length and gateway of each known subnet that has the address
         for known in (last, nic):
-            if known.address and address.ip in _interface(known.address).network:
-                subnets.append((_interface(known.address).network.prefixlen, known.gateway))
+            network = _interface(known.address).network if known.address else None
+            if network and address.ip in network:
+                subnets.append((network.prefixlen, known.gateway))
         prefix_length, gateway = subnets[0] if subnets else (None, "")
         if "/" not in text:
             if prefix_length is None:

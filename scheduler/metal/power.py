@@ -5,15 +5,16 @@ Invariant: one controller stops one node at a time. Two that may each stop may n
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
 from scheduler.metal.machines import node_of
 from scheduler.records.infrastructure.machines import MachineRecord
 from scheduler.tasks.machine_site import MachineServices
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import WrongStateForThis
-from typing import Final
-import trio
 
 _STOPPING: Final = trio.lowlevel.RunVar[trio.Lock | None]("stopping", None)
 

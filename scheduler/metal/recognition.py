@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final, TypeVar
 
+from ringstead_common.control_characters import replace_unprintable
 from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.formats.installer_protocol import Inventory
@@ -75,16 +76,11 @@ def owner_of(inventory: Inventory, machines: Sequence[MachineRecord], macs: Mapp
     return ids[0] if len(ids) == 1 else ""
 
 
-def printable(text: str) -> str:
-    """One line that cannot steer a terminal."""
-    return text if text.isprintable() else "".join(each if each.isprintable() else " " for each in text)
-
-
 def bounded(value: T) -> T:
     """Return a value of the protocol cut down to short, printable texts, short lists, and numbers that JSON can hold."""
     made: Any = value
     if type(made) is str:
-        made = printable(made[:TEXT_CHARACTERS_MAX]).strip()
+        made = replace_unprintable(made[:TEXT_CHARACTERS_MAX], " ").strip()
     elif type(made) is int:
         made = min(max(made, 0), 2**53)
     elif isinstance(value, tuple):

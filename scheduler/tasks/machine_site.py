@@ -12,7 +12,7 @@ from scheduler.records.types import ImageRecord
 
 
 class SiteUnavailable(SchedulerError):
-    """The store's: it cannot answer now."""
+    """The object store cannot answer now. Nobody is at fault, and a later try may work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,10 +54,13 @@ class BootService:
 
 
 class MachineServices(Protocol):
-    """All methods raise SiteUnavailable. Nothing here is in the controller's database, so none of it goes back with that."""
+    """What the controller asks of its cluster for machines: nodes, boot servers, join tokens and marks.
+
+    All methods raise SiteUnavailable. Nothing here is in the controller's database, so none of it goes back with that.
+    """
 
     async def nodes(self) -> tuple[SiteNode, ...]:
-        """As a majority knows them. None in a cluster of `ringstead up`."""
+        """Return the cluster's members, as a majority knows them. There are none in a cluster of `ringstead up`."""
         ...
 
     async def boot_service(self) -> BootService: ...
@@ -70,24 +73,25 @@ class MachineServices(Protocol):
         ...
 
     async def why_not_stop(self, node: str, *, loses_system: bool) -> str:
-        """Why a node must not lose power now, as `node may-stop --power-off` says; empty if it may.
+        """Say why a node must not lose power now, as `node may-stop --power-off` does; empty if it may.
 
         With `loses_system`, also what would be lost with its system disk. A node that is down may always lose power.
         """
         ...
 
     async def why_last_copies(self, node: str) -> str:
-        """Why the system disk of a host that is down may have the last copy of a disk on the ring; empty if it has not."""
+        """Say why the system disk of a host that is down may have the last copy of a ring disk; empty if it has not."""
         ...
 
     async def invite(self, *, replaces: str = "", reinstalls: str = "") -> tuple[str, ...]:
-        """Tokens with one new secret, for a few nodes that answer. RequestError if the named node is running."""
+        """Make join tokens with one new secret, for a few nodes that answer. RequestError if the named node is running."""
         ...
 
-    def download(self, image: ImageRecord) -> Download: ...
+    def download(self, image: ImageRecord) -> Download:
+        """Return where an installer fetches this image from the boot servers, with its size and checksum."""
 
     async def read_mark(self, machine_id: str) -> str:
-        """What `swap_mark` stored last, read from a majority; empty at first."""
+        """Return what `swap_mark` stored last for a machine, read from a majority; empty at first."""
         ...
 
     async def swap_mark(self, machine_id: str, old: str, new: str) -> str:

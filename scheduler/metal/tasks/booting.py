@@ -9,13 +9,14 @@ mostly finds the new system by itself.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable
 from typing import Final
 
 import structlog
-import trio
 from sqlalchemy import Connection
 
+from ringstead_common.trio_waiting import polls
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcRefusal
 from scheduler.formats.installer_protocol import Caller, Leave, Order
@@ -28,7 +29,7 @@ from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
 from scheduler.tasks.machine_site import BootService
 from scheduler.tasks.task_data.machines import MachineData
-from scheduler.tasks.tools import Outcome
+from scheduler.tasks.tools import Change, Outcome
 from scheduler.transactions.operations import WrongStateForThis
 
 LEAVE_S_MAX: Final = 60.0
@@ -39,7 +40,10 @@ log = structlog.get_logger("scheduler.machines")
 
 
 def uses_media(machine: MachineRecord, service: BootService) -> bool:
-    """Whether its BMC starts the installer from virtual media. Raises WrongStateForThis if it has no way."""
+    """Tell whether the BMC starts the installer from virtual media, and not from the network.
+
+    Raises WrongStateForThis if it has no way to start it.
+    """
     if service.system is None:
         raise WrongStateForThis("the cluster has no installer; build it with `ringstead machine image`")
     if not service.interface and (machine.boot_from == "network" or machine.driver == "ipmi"):
@@ -49,8 +53,13 @@ def uses_media(machine: MachineRecord, service: BootService) -> bool:
 
 @action
 async def start_installer(work: MachineStage) -> Outcome:
-    """Unless the task was given one that runs. Without a BMC the operator does it."""
-    machine, login, tools = work.machine, work.login, work.job.tools
+    """Restart the machine into the installer through its BMC, and note which installers were known before.
+
+    Nothing is switched if the task was given an installer that runs. Without a BMC the operator restarts the machine.
+    """
+    machine = work.machine
+    login = work.login
+    tools = work.job.tools
     loses_system = work.data.setup is not None
     await marks.claim(work.site, machine.id, work.data)
     if work.data.has_bmc and login is None and not work.data.key:  # the next installer would count as approved
@@ -58,7 +67,8 @@ async def start_installer(work: MachineStage) -> Outcome:
     if work.data.key or login is None:
         await stop_if_allowed(tools, machine, loses_system=loses_system)
         return Outcome()
-    bmc, service = power.connect(login), await work.site.boot_service()
+    bmc = power.connect(login)
+    service = await work.site.boot_service()
     device = "cdrom" if uses_media(machine, service) else "pxe"
 
     async def switch_off() -> None:
@@ -80,12 +90,38 @@ async def start_installer(work: MachineStage) -> Outcome:
 
 @action
 async def find_installer(work: MachineStage) -> Outcome:
-    """Wait for its first call, and record its inventory."""
+    """Wait for the first call of the machine's installer, and record its key and inventory."""
     await marks.claim(work.site, work.machine.id, work.data)
-    silence, tools = Silence(), work.job.tools
-    found, is_approved = (await work.installer(), False) if work.data.key else await _new_installer(work)
-    sighting, look_s = "", sightings.FIRST_S
-    while found is None:
+    tools = work.job.tools
+    if work.data.key:
+        found = await work.installer()
+        is_approved = False
+    else:
+        found, is_approved = await _await_new_installer(work)
+    inventory = found.status.inventory
+
+    def record(connection: Connection) -> None:
+        record_inventory(connection, work.machine.id, inventory, tools.now_s(), tools.new_id)
+
+    changes: list[Change] = [record]
+    if is_approved:
+        changes.append(work.change(approved_key=found.id))
+    return Outcome(data=MachineData(key=found.id, sighting=""), changes=changes)
+
+
+async def _await_new_installer(work: MachineStage) -> tuple[InstallerRecord, bool]:
+    """Wait until the machine's installer has called. Return it, and whether it counts as approved.
+
+    During a long wait the operator is told what can be seen of the boot. Raises WrongStateForThis if the machine is
+    switched off, or after BOOT_S_MAX.
+    """
+    silence = Silence()
+    sighting = ""
+    next_look_s = sightings.FIRST_S
+    async for _ in polls(math.inf, POLL_S):
+        found, is_approved = await _new_installer(work)
+        if found is not None:
+            break
         if silence.is_in_doubt() and await work.is_off():
             raise WrongStateForThis("it was switched off before its installer called; repeat the command")
         if silence.measure() >= BOOT_S_MAX:
@@ -93,86 +129,111 @@ async def find_installer(work: MachineStage) -> Outcome:
                 "look at the machine's screen, and check its boot order, its cable and `ringstead machine netboot show`"
             )
             raise WrongStateForThis(f"its installer did not call within {BOOT_S_MAX / 60:.0f} minutes; {advice}")
-        if silence.measure() >= look_s:
-            earlier, sighting = sighting, await sightings.look(work)
-            look_s = silence.measure() + sightings.EVERY_S
+        if silence.measure() >= next_look_s:
+            earlier = sighting
+            sighting = await sightings.look(work)
+            next_look_s = silence.measure() + sightings.EVERY_S
             if sighting != earlier:
                 await work.tell(f"its installer has not called yet; {sighting}")
-        await trio.sleep(POLL_S)
-        found, is_approved = await _new_installer(work)
-    inventory = found.status.inventory
-
-    def record(connection: Connection) -> None:
-        record_inventory(connection, work.machine.id, inventory, tools.now_s(), tools.new_id)
-
-    changes = [record, work.change(approved_key=found.id)] if is_approved else [record]
-    return Outcome(data=MachineData(key=found.id, sighting=""), changes=changes)
+    assert found is not None
+    return found, is_approved
 
 
 async def _new_installer(work: MachineStage) -> tuple[InstallerRecord | None, bool]:
-    """The machine's, if it has called, and whether that approves it. Raises WrongStateForThis."""
-    fleet, earlier = await work.fleet(), work.data.earlier_calls
+    """Return the installer that has newly called from the machine, if any, and whether it counts as approved.
+
+    Raises WrongStateForThis if an installer claims to be this machine, but may run on another one.
+    """
+    fleet = await work.fleet()
+    earlier = work.data.earlier_calls
     machine = next(each for each in fleet.machines if each.id == work.machine.id)
-    claimants = fleet.claimants.get(machine.id, [])
     if not work.data.has_bmc:
         found = fleet.installer_of(machine)
-        return None if found is None or found.id in earlier else found, False
-    if named := [each for each in claimants if each.id == machine.approved_key]:
-        return named[0], True
+        if found is not None and found.id in earlier:
+            found = None
+        return found, False
+    claimants = fleet.claimants.get(machine.id, [])
+    for installer in claimants:
+        if installer.id == machine.approved_key:
+            return installer, True
     new = [each for each in claimants if each.id not in earlier]
+    old = [each for each in claimants if each.id in earlier]
     # One call may have been under way when the power went.
-    survivors = [each for each in claimants if each.call_count > earlier.get(each.id, each.call_count) + 1]
+    survivors = [each for each in old if each.call_count > earlier[each.id] + 1]
     if survivors or len(new) > 1:
+        suspect = (survivors or new)[0]
         raise WrongStateForThis(
-            f"the installer {(survivors or new)[0].id} claims to be this machine, but its BMC may not have started it; "
+            f"the installer {suspect.id} claims to be this machine, but its BMC may not have started it; "
             "check the BMC's address and the machine's MACs"
         )
-    if new and not has_its_disks(machine, new[0].status.inventory):
+    if not new:
+        return None, True
+    found = new[0]
+    if not has_its_disks(machine, found.status.inventory):
         raise WrongStateForThis(
-            f"its installer has none of its known disks; if its screen shows {new[0].id}, run "
-            f"`ringstead machine approve {new[0].id} {machine.name}`"
+            f"its installer has none of its known disks; if its screen shows {found.id}, run "
+            f"`ringstead machine approve {found.id} {machine.name}`"
         )
-    return next(iter(new), None), True
+    return found, True
 
 
 @action
 async def end_installer(work: MachineStage) -> Outcome:
-    """With a BMC the machine is off afterwards. Without one it restarts, unless nothing is left on it to boot."""
-    login, boots = work.login, work.job.task.kind != "machine-erase"
+    """Order the installer to end, after setting the boot device to the written disk. Then eject the virtual media.
+
+    With a BMC the machine is off afterwards. Without one it restarts, unless nothing is left on it to boot.
+    """
+    login = work.login
+    has_system = work.job.task.kind != "machine-erase"
     await marks.claim(work.site, work.machine.id, work.data, work.data.key)
-    if login is None and not boots:
+    if login is None and not has_system:
         return Outcome()
     refusal = ""
-    if login is not None and boots:
-        refusal = await _try(work, power.prefer_disk(power.connect(login), is_uefi=is_uefi(work.machine)))
-    order, silence = Order(work.order_id("leave"), leave=Leave(power_off=login is not None)), Silence()
-    had_left = (await work.installer()).status.report.order_id == order.id  # so it may run its own system by now
+    if login is not None and has_system:
+        prefer_disk = power.prefer_disk(power.connect(login), is_uefi=is_uefi(work.machine))
+        refusal = await _try_optional(work, prefer_disk)
+    await _make_installer_leave(work)
+    if login is None:
+        return Outcome()
+    if await _may_have_media(work):
+        refusal = await _try_optional(work, power.connect(login).eject_media()) or refusal
+    return Outcome(data=MachineData(disk_refusal=refusal), changes=[work.change(power="off")])
+
+
+async def _make_installer_leave(work: MachineStage) -> None:
+    """Give the order to leave, and wait until the ramdisk has ended. If it falls silent instead, the BMC cuts the power."""
+    login = work.login
+    order = Order(work.order_id("leave"), leave=Leave(power_off=login is not None))
+    silence = Silence()
+    installer = await work.installer()
+    had_left = installer.status.report.order_id == order.id  # so it may run its own system by now
     await work.give(order, work.change(approved_key=""))
-    while (installer := await work.installer()).status.caller is Caller.RAMDISK:
-        if installer.status.report.order_id == order.id and (login is None or await work.is_off()):
-            break
+    async for _ in polls(math.inf, POLL_S):
+        installer = await work.installer()
+        if installer.status.caller is not Caller.RAMDISK:
+            return
+        has_obeyed = installer.status.report.order_id == order.id
+        if has_obeyed and (login is None or await work.is_off()):
+            return
         if silence.measure(installer) >= LEAVE_S_MAX:
             if login is not None and not had_left:  # the installer has synced its disks, so the power may go
                 await work.commit()
                 await power.power_off(login)
-            break
-        await trio.sleep(POLL_S)
-    if login is None:
-        return Outcome()
-    if await _may_have_media(work):
-        refusal = await _try(work, power.connect(login).eject_media()) or refusal
-    return Outcome(data=MachineData(disk_refusal=refusal), changes=[work.change(power="off")])
+            return
 
 
 async def _may_have_media(work: MachineStage) -> bool:
-    """Whether this task has inserted the ISO, or may have got its installer from one that has."""
+    """Tell whether this task has inserted the ISO, or may have got its installer from a task that has."""
     if work.data.boot_device:
         return work.data.boot_device == "cdrom"
     return work.machine.boot_from == "media" or not (await work.site.boot_service()).interface
 
 
-async def _try(work: MachineStage, request: Awaitable[None]) -> str:
-    """Make a request that the task can do without. Returns why it failed, or raises BmcError to be tried again."""
+async def _try_optional(work: MachineStage, request: Awaitable[None]) -> str:
+    """Make a request to the BMC that the task can do without. Return why it failed; empty if it worked.
+
+    While the BMC is only silent or busy, and attempts are left, BmcError is raised so that the stage is tried again.
+    """
     try:
         await request
     except BmcError as error:
@@ -185,6 +246,7 @@ async def _try(work: MachineStage, request: Awaitable[None]) -> str:
 
 @action
 async def start_system(work: MachineStage) -> Outcome:
+    """Switch the machine on, so that it boots the system that was written. Without a BMC it has restarted by itself."""
     if work.login is None:
         return Outcome()
     await marks.claim(work.site, work.machine.id, work.data, work.data.key)

@@ -27,6 +27,7 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
+from ringstead_common.trio_waiting import polls
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin, BmcRefusal
 from scheduler.metal import installers
@@ -72,10 +73,12 @@ class _Trial:
         return power.connect(self.login)
 
     def passed(self, detail: str = "", data: CheckData | None = None, *changes: Change) -> Outcome:
+        """Return the outcome that enters this step as passed, and also stores `data` and `changes`."""
         entry = _entry(self.work, self.step, CheckResult.PASSED, detail)
         return Outcome(data=data or CheckData(), changes=[*changes, entry])
 
     async def read_check(self) -> Check:
+        """Read the check's report afresh. It also tells of an abort."""
         return await self.work.job.tools.database.look_up(partial(read_check, machine_id=self.work.machine.id))
 
 
@@ -83,12 +86,17 @@ _Try = Callable[[_Trial], Awaitable[Outcome]]
 
 
 def _entry(work: MachineStage, step: Step, result: CheckResult, detail: str) -> Change:
+    """Return the change that enters a step's result into the machine's report."""
     enter = partial(with_result, step=step, result=result, detail=detail)
     return lambda connection: change_check(connection, work.machine.id, enter)
 
 
 def _tries(step: Step, way: str = "", *, tidies: bool = False) -> Callable[[_Try], Action]:
-    """Make a stage's action. Its event is NEXT if the step fails or its `way` is left out, and IMPOSSIBLE after an abort."""
+    """Return a decorator that turns the attempt of one step into a stage's action, and enters its failure in the report.
+
+    The action's event is NEXT if the step fails or its `way` is left out, and IMPOSSIBLE after an abort. A step that
+    `tidies` runs after an abort too, and gets more tries.
+    """
 
     def decorate(attempt: _Try) -> Action:
         @wraps(attempt, assigned=("__name__", "__doc__"))
@@ -106,8 +114,10 @@ def _tries(step: Step, way: str = "", *, tidies: bool = False) -> Callable[[_Try
             try:
                 return await attempt(trial)
             except (BmcError, _StepFailed) as error:
-                has_tries = work.job.task.attempt + 1 < (ATTEMPTS_MAX if tidies else TRIES_MAX)
-                if has_tries and not isinstance(error, BmcRefusal | _StepFailed):
+                tries_max = ATTEMPTS_MAX if tidies else TRIES_MAX
+                has_tries = work.job.task.attempt + 1 < tries_max
+                is_final = isinstance(error, BmcRefusal | _StepFailed)
+                if has_tries and not is_final:
                     raise
                 return Outcome(Event.NEXT, changes=[_entry(work, step, CheckResult.FAILED, str(error))])
 
@@ -117,6 +127,7 @@ def _tries(step: Step, way: str = "", *, tidies: bool = False) -> Callable[[_Try
 
 
 def _override_text(device: str, *, is_persistent: bool) -> str:
+    """Describe a boot override for the report."""
     if not device:
         return "no boot override"
     return f"boots from {device}" if is_persistent else f"boots from {device} the next time"
@@ -127,7 +138,7 @@ def _override_text(device: str, *, is_persistent: bool) -> str:
 
 @_tries(Step.LOGIN)
 async def read_bmc(trial: _Trial) -> Outcome:
-    """Store the power and the boot override, so that they can be restored."""
+    """Log in to the BMC, and store the power state and the boot override, so that they can be restored."""
     is_on = not await trial.bmc.is_off()
     if is_on and not (trial.data.may_restart or trial.data.had_installer):
         raise _StepFailed("it has been switched on since the command, and may be in use")
@@ -145,7 +156,8 @@ async def read_bmc(trial: _Trial) -> Outcome:
 
 async def _switch_off(trial: _Trial) -> Outcome:
     """Cut the power, and note the installers that have called so far: the next new one is this machine's."""
-    work, tools = trial.work, trial.work.job.tools
+    work = trial.work
+    tools = work.job.tools
     was_off = await trial.bmc.is_off()
     await work.commit(work.change(approved_key=""))
     await power.power_off(trial.login)
@@ -171,22 +183,26 @@ async def _switch_on(trial: _Trial) -> Outcome:
 
 @_tries(Step.POWER_OFF)
 async def take_power(trial: _Trial) -> Outcome:
+    """Switch the machine off before the first boot. Whatever runs on it afterwards was started by the check."""
     return await _switch_off(trial)
 
 
 @_tries(Step.POWER_ON)
 async def boot_from_network(trial: _Trial) -> Outcome:
+    """Switch the machine on, after its boot device was set to the network."""
     return await _switch_on(trial)
 
 
 @_tries(Step.POWER_OFF, MEDIA)
 async def stop_for_media(trial: _Trial) -> Outcome:
+    """Switch the machine off before the boot from virtual media, and note that media may have to be ejected later."""
     outcome = await _switch_off(trial)
     return replace(outcome, data=replace(CheckData.of(outcome.data), may_have_media=True))
 
 
 @_tries(Step.POWER_ON)
 async def boot_from_media(trial: _Trial) -> Outcome:
+    """Switch the machine on, after its boot device was set to the virtual CD."""
     return await _switch_on(trial)
 
 
@@ -194,11 +210,12 @@ async def boot_from_media(trial: _Trial) -> Outcome:
 
 
 async def _set_device(trial: _Trial, device: str) -> None:
+    """Set the boot device for the next boot only."""
     await trial.bmc.set_boot_device(device, is_persistent=False, is_uefi=is_uefi(trial.work.machine))
 
 
 async def _before_boot(trial: _Trial, device: str) -> CheckData:
-    """Note what a later sighting is compared with."""
+    """Return the data that later sightings are compared with: the boot device, and what was served to the machine so far."""
     served = await sightings.served_count(trial.work, device)
     baseline = _UNCOUNTED if served is None else served
     return CheckData(boot_device=device, earlier_served=baseline, sighting="")
@@ -206,19 +223,24 @@ async def _before_boot(trial: _Trial, device: str) -> CheckData:
 
 @_tries(Step.DISK_DEVICE)
 async def choose_disk(trial: _Trial) -> Outcome:
-    """An installation asks for this only after it has written the disks. The disk is not booted."""
+    """Try setting the boot device to the disk, without booting it.
+
+    An installation asks for this only after it has written the disks.
+    """
     await power.prefer_disk(trial.bmc, is_uefi=is_uefi(trial.work.machine))
     return trial.passed()
 
 
 @_tries(Step.NETWORK_DEVICE, NETWORK)
 async def choose_network(trial: _Trial) -> Outcome:
+    """Set the device of the next boot to the network."""
     await _set_device(trial, "pxe")
     return trial.passed("", await _before_boot(trial, "pxe"))
 
 
 @_tries(Step.INSERT)
 async def insert_installer(trial: _Trial) -> Outcome:
+    """Put the installer's ISO into the BMC's virtual CD drive."""
     url = (await trial.work.site.boot_service()).iso_url
     if not url:
         raise _StepFailed("no node serves the installer; see `ringstead machine netboot show`")
@@ -229,6 +251,7 @@ async def insert_installer(trial: _Trial) -> Outcome:
 
 @_tries(Step.MEDIA_DEVICE)
 async def choose_media(trial: _Trial) -> Outcome:
+    """Set the device of the next boot to the virtual CD."""
     await _set_device(trial, "cdrom")
     return trial.passed()
 
@@ -258,31 +281,39 @@ def why_no_call(
             "check that the BMC reaches the image's URL, and that Secure Boot is off"
         )
     limit = f"{boot_s_max / 60:g} min"
+    is_overdue = waited_s >= boot_s_max
     if has_asked_network or sighting.shows_boot:
         seen = replace(sighting, served=sighting.served or 1).text()
-        return f"its installer did not call within {limit}; {seen}" if waited_s >= boot_s_max else ""
+        return f"its installer did not call within {limit}; {seen}" if is_overdue else ""
     would_be_seen = (sighting.device == "pxe" and is_known) or sighting.served is not None
     if would_be_seen and passed_over_s >= boot_s_max * FETCH_SHARE:
         return f"wrong boot target: {sighting.text()}"
-    return (
-        f"probably a wrong boot target: nothing came within {limit}; {sighting.text()}"
-        if waited_s >= boot_s_max
-        else ""
-    )
+    if is_overdue:
+        return f"probably a wrong boot target: nothing came within {limit}; {sighting.text()}"
+    return ""
 
 
 async def _watch_boot(trial: _Trial) -> Outcome:
-    """Return after an abort. Raises _StepFailed once the installer is not expected any more."""
+    """Watch the machine boot, and raise _StepFailed once its installer is not expected any more.
+
+    It returns only after an abort. It runs beside `_await_call`, which cancels it when the installer calls.
+    """
     sighting = await sightings.see(trial.work, trial.login)
     shows_override = sighting.override == (sighting.device, False)
     since_s = looked_s = trio.current_time()
-    has_asked, used_s = False, math.inf
-    while not (check := await trial.read_check()).is_stopping:
+    has_asked = False
+    used_s = math.inf  # when the firmware was first seen to have used the override
+    async for _ in polls(math.inf, POLL_S):
+        check = await trial.read_check()
+        if check.is_stopping:
+            break
         now_s = trio.current_time()
         if check.has_asked_network and not has_asked:
-            since_s, has_asked = now_s, True
+            since_s = now_s
+            has_asked = True
         if now_s - looked_s >= LOOK_S:
-            sighting, looked_s = await sightings.see(trial.work, trial.login), now_s
+            sighting = await sightings.see(trial.work, trial.login)
+            looked_s = now_s
         if shows_override and sighting.override == ("", False):
             used_s = min(used_s, now_s)
         why = why_no_call(
@@ -295,12 +326,11 @@ async def _watch_boot(trial: _Trial) -> Outcome:
         )
         if why:
             raise _StepFailed(why)
-        await trio.sleep(POLL_S)
     return Outcome(Event.IMPOSSIBLE, ABORTED)
 
 
 async def _await_call(trial: _Trial) -> Outcome:
-    """Wait as an installation does. Raises _StepFailed."""
+    """Wait for the installer's first call, as an installation does, and pass the step with its key. Raises _StepFailed."""
     try:
         found = await find_installer(trial.work.job)
     except WrongStateForThis as error:
@@ -312,7 +342,10 @@ async def _await_call(trial: _Trial) -> Outcome:
 
 
 async def _first_of(*waits: Callable[[], Awaitable[Outcome]]) -> Outcome:
-    """Return or raise as the wait that ends first. The executor tells errors by their class, so none is grouped."""
+    """Run the waits at once, and return or raise as the one that ends first. The others are cancelled.
+
+    The executor tells errors by their class, so none is put into an exception group.
+    """
     ends: list[Outcome | Exception] = []
 
     async def run(wait: Callable[[], Awaitable[Outcome]]) -> None:
@@ -332,11 +365,13 @@ async def _first_of(*waits: Callable[[], Awaitable[Outcome]]) -> Outcome:
 
 @_tries(Step.NETWORK_CALL)
 async def await_network_call(trial: _Trial) -> Outcome:
+    """Wait until the installer calls after the boot from the network, or until it is not expected any more."""
     return await _first_of(partial(_await_call, trial), partial(_watch_boot, trial))
 
 
 @_tries(Step.MEDIA_CALL)
 async def await_media_call(trial: _Trial) -> Outcome:
+    """Wait until the installer calls after the boot from virtual media, or until it is not expected any more."""
     return await _first_of(partial(_await_call, trial), partial(_watch_boot, trial))
 
 
@@ -345,7 +380,7 @@ async def await_media_call(trial: _Trial) -> Outcome:
 
 @_tries(Step.POWER_OFF, tidies=True)
 async def stop_checked(trial: _Trial) -> Outcome:
-    """End the check's last boot, unless its installer can stand for one that ran before the check."""
+    """Switch the machine off after the check's last boot, unless its installer can stand for one that ran before."""
     data = trial.data
     if not data.has_taken_power or (data.had_installer and data.key):
         return Outcome()
@@ -354,6 +389,7 @@ async def stop_checked(trial: _Trial) -> Outcome:
 
 @_tries(Step.EJECT, tidies=True)
 async def eject_installer(trial: _Trial) -> Outcome:
+    """Eject the virtual media, if the check may have inserted any."""
     if not trial.data.may_have_media:
         return Outcome()
     await trial.bmc.eject_media()
@@ -362,7 +398,9 @@ async def eject_installer(trial: _Trial) -> Outcome:
 
 @_tries(Step.RESTORE_DEVICE, tidies=True)
 async def restore_device(trial: _Trial) -> Outcome:
-    data, bmc = trial.data, trial.bmc
+    """Put the boot override back as it was before the check."""
+    data = trial.data
+    bmc = trial.bmc
     if data.has_taken_power and data.earlier_device:
         uefi = is_uefi(trial.work.machine)
         await bmc.set_boot_device(data.earlier_device, is_persistent=data.was_persistent, is_uefi=uefi)
@@ -373,7 +411,10 @@ async def restore_device(trial: _Trial) -> Outcome:
 
 @_tries(Step.RESTORE_POWER, tidies=True)
 async def restore_power(trial: _Trial) -> Outcome:
-    """A machine that ran the installer is not switched on: it would boot whatever its disks hold."""
+    """Switch the machine on again if it was on before the check, and fail if it was off and still runs.
+
+    A machine that ran the installer is not switched on: it would boot whatever its disks hold.
+    """
     data = trial.data
     if data.was_on and not data.had_installer:
         await power.power_on(trial.login)
@@ -388,6 +429,7 @@ async def restore_power(trial: _Trial) -> Outcome:
 
 @action
 async def give_verdict(work: MachineStage) -> Outcome:
+    """Close the machine's mark, and fail the task unless each step has passed or does not apply."""
     await marks.close(work.site, work.machine.id, work.data)
     check = await work.job.tools.database.look_up(partial(read_check, machine_id=work.machine.id))
     fault = fault_of(check, work.data.reason)
@@ -395,12 +437,16 @@ async def give_verdict(work: MachineStage) -> Outcome:
 
 
 def _stage(act: Action, words: str, then: str, instead: str = "", interrupted: str = "stop") -> Stage[Action]:
-    """`instead` follows a step that fails or is left out; without it, the check ends there."""
+    """Make a stage of the check. `words` describe it to the operator, and the stage `then` follows its success.
+
+    `instead` follows a step that fails or is left out. `interrupted` follows an abort, and a failure without `instead`.
+    """
     on = {Event.OK: Go(then), Event.NEXT: Go(instead or interrupted)}
     return Stage(act, on, Go(interrupted), ATTEMPTS_MAX, Event.IMPOSSIBLE, words, changes_pool=False)
 
 
 def _tidy(act: Action, words: str, then: str) -> Stage[Action]:
+    """Make a stage that restores something. `then` follows it, whether it works or not."""
     return _stage(act, words, then, interrupted=then)
 
 

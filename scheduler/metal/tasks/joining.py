@@ -6,12 +6,13 @@ on no disk, and a power cut in the middle of `node join` is followed by a second
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 
-import trio
-
+from ringstead_common.trio_waiting import polls
 from scheduler.formats.installer_protocol import Caller, Join, Order
 from scheduler.metal.join_plan import join_options
+from scheduler.metal.machines import ip_of
 from scheduler.metal.tasks import marks, sightings
 from scheduler.metal.tasks.work import BOOT_S_MAX, POLL_S, MachineStage, Silence, action
 from scheduler.records.infrastructure.machines import NodeSetup
@@ -23,32 +24,46 @@ from scheduler.transactions.operations import WrongStateForThis
 
 @action
 async def join_cluster(work: MachineStage) -> Outcome:
+    """Give the machine's new system its join token, and wait until it is a node that the cluster reaches."""
     setup = work.data.setup or NodeSetup()
     await marks.claim(work.site, work.machine.id, work.data, work.data.key)
-    silence, is_told = Silence(), False
-    while (installer := await work.installer()).status.caller is not Caller.NODE:
-        status, order_id = installer.status, work.order_id(f"join/{installer.status.boot_id}")
+    silence = Silence()
+    await _await_node_start(work, setup, silence)
+    async for _ in polls(math.inf, POLL_S):
+        node = _at_address(await work.site.nodes(), setup)
+        if node is not None and node.is_up:
+            return Outcome(data=MachineData(node=node.name))
+        if node is None or silence.measure() >= BOOT_S_MAX:
+            break
+    raise WrongStateForThis("its node has started, but the cluster does not reach it; see `ringstead node list`")
+
+
+async def _await_node_start(work: MachineStage, setup: NodeSetup, silence: Silence) -> None:
+    """Order each boot of the new system to join, until it says that its node runs.
+
+    Raises WrongStateForThis if the join fails, the system stays silent, or the machine loses power.
+    """
+    has_advised = False
+    async for _ in polls(math.inf, POLL_S):
+        installer = await work.installer()
+        status = installer.status
+        if status.caller is Caller.NODE:
+            return
+        order_id = work.order_id(f"join/{status.boot_id}")
         if status.report.order_id == order_id and status.report.error:
             raise WrongStateForThis(f"it is installed, but did not join: {status.report.error}")
         if status.caller is Caller.SYSTEM and installer.order_id != order_id:
-            order = Order(order_id, join=Join(join_options(setup), await _invite(work, setup)))
-            await work.give(order, work.change(setup=replace(setup, is_invited=True)))
+            join = Join(join_options(setup), await _invite(work, setup))
+            await work.give(Order(order_id, join=join), work.change(setup=replace(setup, is_invited=True)))
         if silence.measure(installer) >= BOOT_S_MAX:
             advice = _advice(work, setup)
             raise WrongStateForThis(f"its new system did not call within {BOOT_S_MAX / 60:.0f} minutes; {advice}")
-        if silence.measure() >= sightings.FIRST_S and status.caller is Caller.RAMDISK and not is_told:
-            is_told = True
+        is_late = silence.measure() >= sightings.FIRST_S and status.caller is Caller.RAMDISK
+        if is_late and not has_advised:
+            has_advised = True
             await work.tell(f"its new system has not called yet; {_advice(work, setup)}")
         if silence.is_in_doubt() and await work.is_off():
             raise WrongStateForThis("it lost power before it had joined; repeat the command")
-        await trio.sleep(POLL_S)
-    while (node := _at_address(await work.site.nodes(), setup)) is None or not node.is_up:
-        if node is None or silence.measure() >= BOOT_S_MAX:
-            raise WrongStateForThis(
-                "its node has started, but the cluster does not reach it; see `ringstead node list`"
-            )
-        await trio.sleep(POLL_S)
-    return Outcome(data=MachineData(node=node.name))
 
 
 def _advice(work: MachineStage, setup: NodeSetup) -> str:
@@ -61,11 +76,15 @@ def _advice(work: MachineStage, setup: NodeSetup) -> str:
 
 
 def _at_address(nodes: tuple[SiteNode, ...], setup: NodeSetup) -> SiteNode | None:
-    return next((node for node in nodes if node.address == setup.address.partition("/")[0]), None)
+    """Return the node that has the setup's address, if any."""
+    return next((node for node in nodes if node.address == ip_of(setup)), None)
 
 
 async def _invite(work: MachineStage, setup: NodeSetup) -> tuple[str, ...]:
-    """An earlier try may have left a member that holds nothing. The new one takes its place."""
+    """Make the join tokens for the new node, which takes the place of the node that it reinstalls or replaces.
+
+    An earlier try may have left a member that holds nothing. The new one then takes that one's place.
+    """
     if setup.reinstalls:
         return await work.site.invite(reinstalls=setup.reinstalls)
     nodes = await work.site.nodes()

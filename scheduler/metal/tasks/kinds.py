@@ -32,50 +32,70 @@ _UNCHANGED: Final = "its system is unchanged, and `ringstead machine power {} cy
 
 
 async def close_mark(job: Job) -> Outcome:
+    """Close the machine's mark, so that no copy of this task can act again. It is each task's last stage."""
     await marks.close(site_of(job.tools), job.task.subject, job.data(MachineData))
     return Outcome()
 
 
 def record_result(connection: Connection, task: TaskRecord) -> None:
-    """Withdraw the order, keep the log, and give the machine its new state."""
-    data, is_done = MachineData.of(task.data), task.state is TaskState.DONE
-    is_restored = task.data.held is not None or task.data.was_held or marks.OUTDATED in task.error
-    changes: dict[str, object] = {"state": MachineState(data.ends_as if is_done else data.fails_as)}
-    changes["fault"] = "" if is_done else "it was aborted" if task.error == "cancelled" else task.error
+    """Record the end of a task: withdraw its order, keep the installer's log, and give the machine its new state."""
+    data = MachineData.of(task.data)
+    changes: dict[str, object] = {}
     if installer := store.find(connection, InstallerRecord, data.key, lock=True):
         changes["log"] = installer.log
         installers.withdraw_order(connection, installer.id)
-    machine, is_in_use = store.find(connection, MachineRecord, task.subject), data.earlier.state in _IN_USE
-    if not is_done and is_in_use and machine and machine.written_by != data.nonce:
-        changes["state"] = data.earlier.state
-        if data.key and not is_restored:
-            changes["fault"] = f"{changes['fault']}; {_UNCHANGED.format(shlex.quote(machine.name))}"
-    if not is_done and is_restored and data.setup:  # it may have finished before the database went back
-        changes["setup"] = replace(data.setup, is_invited=True)
-    if is_done and task.kind == "machine-erase":
-        changes |= {"disks": (), "image_id": "", "node": "", "setup": NodeSetup()}
-    if is_done and data.node:
-        changes |= {"node": data.node, "setup": data.setup}
+    machine = store.find(connection, MachineRecord, task.subject)
+    if task.state is TaskState.DONE:
+        changes |= _after_success(task, data)
+    else:
+        changes |= _after_failure(task, data, machine)
     change_machine(connection, task.subject, task.finished_s, **changes)
 
 
+def _after_success(task: TaskRecord, data: MachineData) -> dict[str, object]:
+    """Return the fields of the machine's record that change when its task has succeeded."""
+    changes: dict[str, object] = {"state": MachineState(data.ends_as), "fault": ""}
+    if task.kind == "machine-erase":
+        changes |= {"disks": (), "image_id": "", "node": "", "setup": NodeSetup()}
+    if data.node:
+        changes |= {"node": data.node, "setup": data.setup}
+    return changes
+
+
+def _after_failure(task: TaskRecord, data: MachineData, machine: MachineRecord | None) -> dict[str, object]:
+    """Return the fields of the machine's record that change when its task has failed.
+
+    A machine in use keeps its state if the task has written nothing.
+    """
+    is_restored = task.data.held is not None or task.data.was_held or marks.OUTDATED in task.error
+    state = MachineState(data.fails_as)
+    fault = "it was aborted" if task.error == "cancelled" else task.error
+    if data.earlier.state in _IN_USE and machine and machine.written_by != data.nonce:
+        state = data.earlier.state
+        if data.key and not is_restored:
+            fault += f"; {_UNCHANGED.format(shlex.quote(machine.name))}"
+    changes: dict[str, object] = {"state": state, "fault": fault}
+    if is_restored and data.setup:  # it may have finished before the database went back
+        changes["setup"] = replace(data.setup, is_invited=True)
+    return changes
+
+
 def _kind(name: str, verb: str, **stages: tuple[Action, str]) -> TaskKind:
-    """The stages run in this order."""
-    steps = {
-        stage: step(
-            *stages[stage],
-            then,
-            "give-up",
-            attempts_max=_ATTEMPTS_MAX_AFTER_WRITING.get(stage, ATTEMPTS_MAX),
-            changes_pool=False,
-        )
-        for stage, then in itertools.pairwise((*stages, "finish"))
-    }
+    """Make a kind of task that runs these stages in order, and then closes its mark, also after a failure.
+
+    Each stage is an action, and the words that describe it to the operator.
+    """
+    steps = {}
+    for stage, then in itertools.pairwise((*stages, "finish")):
+        act, words = stages[stage]
+        attempts_max = _ATTEMPTS_MAX_AFTER_WRITING.get(stage, ATTEMPTS_MAX)
+        steps[stage] = step(act, words, then, "give-up", attempts_max=attempts_max, changes_pool=False)
     steps["finish"] = until_done(close_mark, "finishing", DONE, changes_pool=False)
     steps["give-up"] = until_done(close_mark, "giving up", FAILED, changes_pool=False)
-    return TaskKind(
+    kind = TaskKind(
         name, verb, MachineData, destructive=True, reads_images=True, on_success=record_result, on_failure=record_result
-    ).with_stages(**steps)
+    )
+    return kind.with_stages(**steps)
 
 
 _BOOT: Final = {

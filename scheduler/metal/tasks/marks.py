@@ -28,14 +28,19 @@ OUTDATED: Final = (
 
 
 async def claim(site: MachineServices, machine_id: str, data: MachineData, key: str = "") -> None:
-    """Move the mark on, unless it is there. Raises WrongStateForThis and SiteUnavailable."""
-    old, new = (data.nonce, f"{data.nonce}/{key}") if key else (data.earlier_mark, data.nonce)
+    """Move the machine's mark on, so that this task may switch the power or, with `key`, give orders to that installer.
+
+    A mark that is there already stays. Raises WrongStateForThis if the mark belongs to other work, and SiteUnavailable.
+    """
+    old = data.nonce if key else data.earlier_mark
+    new = f"{data.nonce}/{key}" if key else data.nonce
     if await site.swap_mark(machine_id, old, new) != new:
         raise WrongStateForThis(OUTDATED)
 
 
 async def close(site: MachineServices, machine_id: str, data: MachineData) -> None:
-    """No copy of the task can act after this. A later task's mark stays. Raises SiteUnavailable."""
-    mark, ended = await site.read_mark(machine_id), f"{data.nonce}/ended"
+    """Mark the task as ended, so that no copy of it can act again. A later task's mark stays. Raises SiteUnavailable."""
+    ended = f"{data.nonce}/ended"
+    mark = await site.read_mark(machine_id)
     while mark != ended and (mark == data.earlier_mark or mark.partition("/")[0] == data.nonce):
         mark = await site.swap_mark(machine_id, mark, ended)

@@ -43,7 +43,8 @@ class Sighting:
     @property
     def shows_boot(self) -> bool:
         """Tell whether the machine has fetched what it would need to boot from the device."""
-        return (self.served or 0) > (0 if self.device == "pxe" else _PROBE_BYTES_MAX)
+        threshold = 0 if self.device == "pxe" else _PROBE_BYTES_MAX
+        return (self.served or 0) > threshold
 
     def text(self) -> str:
         """Say what is seen, and then what to try."""
@@ -61,6 +62,7 @@ class Sighting:
         return f"{seen}; {self._advice()}"
 
     def _override_text(self) -> str:
+        """Say what the BMC shows of the boot override."""
         if self.override is None:
             return "its BMC does not answer"
         device, is_persistent = self.override
@@ -71,6 +73,7 @@ class Sighting:
         return f"its BMC shows the boot device {device}" if is_persistent else "its boot override is still unused"
 
     def _served_text(self) -> str:
+        """Say that the machine has fetched nothing, or too little, from the boot servers. Empty if that is unknown."""
         if self.served is None:
             return ""
         if self.device == "pxe":
@@ -78,6 +81,7 @@ class Sighting:
         return "its BMC has read only the start of the ISO" if self.served else "its BMC has not fetched the ISO"
 
     def _advice(self) -> str:
+        """Say what to try for a machine that has not booted from the device."""
         if self.override == (self.device, False):
             return "it may still test its memory, or wait for a key: look at its screen"
         if self.device == "pxe":
@@ -92,15 +96,20 @@ class Sighting:
 
 
 async def served_count(work: MachineStage, device: str) -> int | None:
-    """Ask the boot servers what they have given to this machine so far. None if they can't tell."""
+    """Ask the boot servers what they have given to this machine so far. None if they can't tell.
+
+    For `pxe` that is a number of scripts, and for `cdrom` the bytes of the ISO that its BMC has read.
+    """
+    clients = []
     if device == "pxe":
-        clients = [mac for mac, owner in (await work.fleet()).macs.items() if owner == work.machine.id]
-    else:
-        clients = []
+        fleet = await work.fleet()
+        clients = [mac for mac, owner in fleet.macs.items() if owner == work.machine.id]
+    elif work.login:
         with suppress(ValueError):  # the servers know a BMC only by its address
-            clients = [str(ip_address(work.login.address.host))] if work.login else []
-    with suppress(SiteUnavailable):
-        return await work.site.served_count(clients) if clients else None
+            clients = [str(ip_address(work.login.address.host))]
+    if clients:
+        with suppress(SiteUnavailable):
+            return await work.site.served_count(clients)
     return None
 
 
@@ -112,11 +121,13 @@ async def look(work: MachineStage) -> str:
 
 
 async def see(work: MachineStage, login: BmcLogin) -> Sighting:
-    """Ask both witnesses about a machine that its BMC has started."""
-    device, before = work.data.boot_device, work.data.earlier_served
+    """Ask the BMC and the boot servers how far the boot has come, for a machine that its BMC has started."""
+    device = work.data.boot_device
     override = None
     with suppress(BmcError):
         override = await power.connect(login).boot_device()
+    before = work.data.earlier_served
     now = await served_count(work, device)
-    served = None if now is None or before is None or now < before else now - before  # a restart resets the count
-    return Sighting(device, override, served)
+    if now is None or before is None or now < before:  # a restart resets the count
+        return Sighting(device, override, None)
+    return Sighting(device, override, now - before)

@@ -54,6 +54,7 @@ class MachineStage:
 
     @property
     def site(self) -> MachineServices:
+        """The cluster around the controller. Raises WrongStateForThis if there is none."""
         return site_of(self.job.tools)
 
     @property
@@ -62,73 +63,90 @@ class MachineStage:
         return self.job.tools.secrets
 
     def change(self, **changes: object) -> Change:
-        """Of the machine's record."""
+        """Return a change that sets these fields of the machine's record. `commit` or an `Outcome` applies it."""
         return lambda connection: change_machine(connection, self.machine.id, self.job.tools.now_s(), **changes)
 
     async def fleet(self) -> Fleet:
+        """Read all machines and running installers afresh."""
         tools = self.job.tools
         return await tools.database.transact(lambda connection: Fleet.read(connection, tools.now_s()))
 
     async def installer(self) -> InstallerRecord:
+        """Read the record of the task's installer afresh. Raises WrongStateForThis if it is gone."""
         found = await self.job.tools.database.look_up(lambda each: store.find(each, InstallerRecord, self.data.key))
         if found is None:
             raise WrongStateForThis("its installer is gone; repeat the command")
         return found
 
     async def commit(self, *changes: Change) -> None:
-        """Only while the task is this controller's, and is not aborted. Without changes it just checks that."""
+        """Apply the changes in one transaction, if the task is still this controller's and is not aborted.
 
-        def work(connection: Connection) -> None:
+        Without changes it just checks that. Raises LostLease and WrongStateForThis.
+        """
+
+        def apply(connection: Connection) -> None:
             self.job.fenced(connection)
-            if (task := store.find(connection, TaskRecord, self.job.task.id)) is None or task.cancelled:
+            task = store.find(connection, TaskRecord, self.job.task.id)
+            if task is None or task.cancelled:
                 raise WrongStateForThis("it was aborted")
             for change in changes:
                 change(connection)
 
-        await self.job.tools.database.transact(work)
+        await self.job.tools.database.transact(apply)
 
     async def tell(self, sighting: str) -> None:
-        """Show this to whoever follows the task."""
+        """Store a line on what is seen of a silent machine in the task's data, where whoever follows the task sees it."""
 
         def change(connection: Connection) -> None:
             task = store.get(connection, TaskRecord, self.job.task.id)
-            store.change(connection, TaskRecord, task.id, data=replace(MachineData.of(task.data), sighting=sighting))
+            data = replace(MachineData.of(task.data), sighting=sighting)
+            store.change(connection, TaskRecord, task.id, data=data)
 
         await self.commit(change)
 
     async def give(self, order: Order, *changes: Change) -> None:
+        """Store an order for the task's installer, in one transaction with `changes`."""
         await self.commit(lambda each: installers.give_order(each, self.secrets, self.data.key, order), *changes)
 
     def order_id(self, step: str) -> str:
+        """Return the id of this task's order for a step. It is the same on every attempt."""
         return f"{self.data.nonce}/{step}"
 
     async def is_off(self) -> bool:
-        """False without a BMC, or while it does not answer."""
+        """Tell whether the BMC says that the machine is off. False without a BMC, or while it does not answer."""
         with suppress(BmcError):
             return self.login is not None and await power.connect(self.login).is_off()
         return False
 
 
 class Silence:
-    """How long an installer has not called."""
+    """Measures how long an installer has not called."""
 
     def __init__(self) -> None:
-        self._count, self._heard_s, self._asked_s = -1, trio.current_time(), 0.0
+        self._call_count = -1
+        self._heard_s = trio.current_time()
+        self._asked_s = 0.0
 
     def measure(self, installer: InstallerRecord | None = None) -> float:
-        if installer is not None and installer.call_count != self._count:
-            self._count, self._heard_s = installer.call_count, trio.current_time()
+        """Return the seconds of silence so far. They start anew if `installer` has called since the last look at it."""
+        if installer is not None and installer.call_count != self._call_count:
+            self._call_count = installer.call_count
+            self._heard_s = trio.current_time()
         return trio.current_time() - self._heard_s
 
     def is_in_doubt(self) -> bool:
-        """True once for each DOUBT_S of silence."""
-        is_due = trio.current_time() - max(self._heard_s, self._asked_s) >= DOUBT_S
-        self._asked_s = trio.current_time() if is_due else self._asked_s
-        return is_due
+        """Tell whether it is time to ask the BMC about the power. That is true once for each DOUBT_S of silence."""
+        if trio.current_time() - max(self._heard_s, self._asked_s) < DOUBT_S:
+            return False
+        self._asked_s = trio.current_time()
+        return True
 
 
 def action(act: Callable[[MachineStage], Awaitable[Outcome]]) -> Action:
-    """An action of a task. It is tried again if the BMC or the store fails."""
+    """Turn a function of a `MachineStage` into a task's action, which reads the machine's records first.
+
+    The stage is tried again if the BMC or the store fails.
+    """
 
     @wraps(act)
     async def perform(job: Job) -> Outcome:
@@ -138,7 +156,8 @@ def action(act: Callable[[MachineStage], Awaitable[Outcome]]) -> Action:
             return MachineStage(job, job.data(MachineData), machine, login_of(connection, job.tools.secrets, machine))
 
         try:
-            return await act(await job.tools.database.transact(read))
+            stage = await job.tools.database.transact(read)
+            return await act(stage)
         except (BmcError, SiteUnavailable) as error:
             return Outcome(Event.AGAIN, str(error))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
@@ -9,6 +10,7 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
+from ringstead_common.trio_waiting import polls
 from scheduler.errors import RequestError
 from scheduler.formats.installer_protocol import Erase, Inventory, Order, WriteImage
 from scheduler.metal import installers
@@ -22,14 +24,17 @@ from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, MachineStage, Silen
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, NodeSetup
 from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord, Transfer, VolumeRecord
-from scheduler.tasks.tools import Outcome
+from scheduler.tasks.tools import Change, Outcome
 from scheduler.transactions.operations import WrongStateForThis
 
 IMPORT_S_MAX: Final = 7200.0
 
 
 def check_image(image: ImageRecord, inventory: Inventory | None) -> None:
-    """Raises RequestError and WrongStateForThis. The installer also looks at the image's partitions and boot code."""
+    """Check that an image can be deployed: it is ready or arriving, is a disk, and suits the machine's firmware.
+
+    The installer also looks at its partitions and boot code. Raises RequestError and WrongStateForThis.
+    """
     is_coming = image.transfer in (Transfer.SAVING, Transfer.IMPORTING) or image.state is ImageState.SAVING
     if image.state is not ImageState.READY and not is_coming:
         raise WrongStateForThis(f"image {image.name} cannot be used: {image.fault or 'it has no file yet'}")
@@ -42,21 +47,25 @@ def check_image(image: ImageRecord, inventory: Inventory | None) -> None:
 
 
 async def _image(work: MachineStage) -> ImageRecord:
+    """Read the record of the image that the task deploys."""
     return await work.job.tools.database.look_up(lambda each: store.get(each, ImageRecord, work.data.image))
 
 
 @action
 async def await_image(work: MachineStage) -> Outcome:
+    """Wait until the task's image is uploaded or imported, and check that it suits the machine."""
     with trio.move_on_after(IMPORT_S_MAX):
-        while (image := await _image(work)).state is not ImageState.READY:
+        async for _ in polls(math.inf, POLL_S):
+            image = await _image(work)
+            if image.state is ImageState.READY:
+                check_image(image, work.machine.hardware.inventory)
+                return Outcome()
             check_image(image, None)
-            await trio.sleep(POLL_S)
-        check_image(image, work.machine.hardware.inventory)
-        return Outcome()
     raise WrongStateForThis(f"its image did not arrive within {IMPORT_S_MAX / 3600:.0f} hours")
 
 
 async def _consent(work: MachineStage) -> Consent:
+    """Return what a deployment or an erasure may overwrite. Raises WrongStateForThis if the machine is a node."""
     nodes = await work.site.nodes()
     if node := node_of(work.machine, nodes):
         raise WrongStateForThis(f"it is node {node.name}; let that leave the cluster first")
@@ -65,9 +74,13 @@ async def _consent(work: MachineStage) -> Consent:
 
 @action
 async def write_image(work: MachineStage) -> Outcome:
+    """Have the installer write the image and the config drives to the chosen disk, and wait until it has."""
+
     async def order(inventory: Inventory) -> Order:
-        check_image(image := await _image(work), inventory)
-        disk = (await _consent(work)).approve(inventory, work.data.disks[0], image.disk_bytes + ROOM_BYTES)
+        image = await _image(work)
+        check_image(image, inventory)
+        consent = await _consent(work)
+        disk = consent.approve(inventory, work.data.disks[0], image.disk_bytes + ROOM_BYTES)
         drives = open_drives(work.secrets, work.data.drives)
         write = WriteImage(disk, work.site.download(image), image.format, image.disk_bytes, drives)
         return Order(work.order_id("write"), write_image=write)
@@ -77,6 +90,8 @@ async def write_image(work: MachineStage) -> Outcome:
 
 @action
 async def erase_disks(work: MachineStage) -> Outcome:
+    """Have the installer erase the task's disks, and wait until it has."""
+
     async def order(inventory: Inventory) -> Order:
         consent = await _consent(work)
         disks = tuple(consent.approve(inventory, serial) for serial in work.data.disks)
@@ -87,20 +102,27 @@ async def erase_disks(work: MachineStage) -> Outcome:
 
 @action
 async def install_node(work: MachineStage) -> Outcome:
+    """Have the installer write a node's system and format its data disks, and wait until it has."""
+
     async def order(inventory: Inventory) -> Order:
         setup = work.data.setup or NodeSetup()
-        nodes, service = await work.site.nodes(), await work.site.boot_service()
+        nodes = await work.site.nodes()
+        service = await work.site.boot_service()
         planner = JoinPlanner(work.machine, inventory, nodes, service, work.data.erase_devices, setup.replaces)
-        if (own := planner.own) and own.is_up:
+        own = planner.own
+        if own and own.is_up:
             raise WrongStateForThis(
                 f"node {own.name} is running, so this installer is on another machine; check its BMC"
             )
-        install, systems = planner.order(setup), planner.old_systems(setup)
-        if own and own.is_host and systems and (reason := await _why_last_copies(work, own.name)):
-            raise WrongStateForThis(
-                f"disk {systems[0]} may have the last copy of a server's disk: {reason}; "
-                "follow `ringstead status`, or use another disk"
-            )
+        install = planner.order(setup)
+        systems = planner.old_systems(setup)
+        if own and own.is_host and systems:
+            reason = await _why_last_copies(work, own.name)
+            if reason:
+                raise WrongStateForThis(
+                    f"disk {systems[0]} may have the last copy of a server's disk: {reason}; "
+                    "follow `ringstead status`, or use another disk"
+                )
         return Order(work.order_id("write"), install_node=install)
 
     return await _carry_out(work, order)
@@ -113,7 +135,8 @@ async def _why_last_copies(work: MachineStage, node: str) -> str:
     tools = work.job.tools
     claims = await tools.database.block(lambda: list(tools.claims.all()))
     inventories = [link.inventory for link in tools.pools.links.values() if link.inventory is not None]
-    if not (owners := unreported_owners(claims, inventories)):
+    owners = unreported_owners(claims, inventories)
+    if not owners:
         return ""
 
     def title(connection: Connection) -> str:
@@ -122,49 +145,79 @@ async def _why_last_copies(work: MachineStage, node: str) -> str:
         volume = store.find(connection, VolumeRecord, owners[0])
         return f"volume {volume.name if volume else owners[0]}"
 
-    return f"no other host has the disk of {await tools.database.look_up(title)} (delete that if it is lost)"
+    owner = await tools.database.look_up(title)
+    return f"no other host has the disk of {owner} (delete that if it is lost)"
 
 
 async def _carry_out(work: MachineStage, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:
-    """Raises WrongStateForThis if the order fails, or its installer is lost."""
-    installer, order_id, tools = await work.installer(), work.order_id("write"), work.job.tools
-    earlier = work.data.earlier
+    """Give the installer the order that `make` returns for its inventory, and follow it to its end.
+
+    An order that was given already is only followed. Raises WrongStateForThis if it fails, or its installer is lost.
+    """
+    installer = await work.installer()
+    order_id = work.order_id("write")
     await marks.claim(work.site, work.machine.id, work.data, installer.id)
     if installer.order_id != order_id:  # a restored database gives it again, and the installer knows its id
         if installer.status.report.order_id != order_id:
             check_still_empty(installer.status.inventory, work.data.empty_disks)
-        order, disks = await make(installer.status.inventory), dict.fromkeys((*work.machine.disks, *work.data.disks))
-        changes: dict[str, object] = {"disks": tuple(disks), "image_id": work.data.image, "written_by": work.data.nonce}
-        if setup := work.data.setup:
-            changes["setup"] = replace(
-                setup, is_invited=bool(work.data.node and setup.address == earlier.setup.address)
-            )
-        await work.give(order, work.change(**changes))
-    silence = Silence()
-    while (report := installer.status.report).order_id != order_id or not report.is_ended:
-        if report.order_id == order_id and report.total_bytes:
-            work.job.progress(report.done_bytes / report.total_bytes)
-        await _check_alive(work, installer, silence)
-        await trio.sleep(POLL_S)
-        installer = await work.installer()
+        order = await make(installer.status.inventory)
+        await work.give(order, _as_written(work))
+    installer = await _follow(work, installer, order_id)
+    report = installer.status.report
+    tools = work.job.tools
 
     def record(connection: Connection) -> None:
         record_inventory(connection, work.machine.id, installer.status.inventory, tools.now_s(), tools.new_id)
 
-    undo = work.change(disks=earlier.disks, image_id=earlier.image_id, setup=earlier.setup, written_by="")
-    await work.commit(record, *[undo] * bool(report.error and report.is_untouched))
+    changes: list[Change] = [record]
+    if report.error and report.is_untouched:  # this undoes `_as_written`
+        earlier = work.data.earlier
+        changes.append(work.change(disks=earlier.disks, image_id=earlier.image_id, setup=earlier.setup, written_by=""))
+    await work.commit(*changes)
     if report.error:
         raise WrongStateForThis(report.error)
     return Outcome()
 
 
+def _as_written(work: MachineStage) -> Change:
+    """Return the change that records the task's disks as written, with their image or setup. It goes with the order."""
+    data = work.data
+    disks = tuple(dict.fromkeys((*work.machine.disks, *data.disks)))
+    changes: dict[str, object] = {"disks": disks, "image_id": data.image, "written_by": data.nonce}
+    if data.setup:
+        stays_node = bool(data.node) and data.setup.address == data.earlier.setup.address
+        changes["setup"] = replace(data.setup, is_invited=stays_node)
+    return work.change(**changes)
+
+
+async def _follow(work: MachineStage, installer: InstallerRecord, order_id: str) -> InstallerRecord:
+    """Pass an order's progress on to the task until the installer reports its end. Return the installer's record then."""
+    silence = Silence()
+    while True:
+        report = installer.status.report
+        if report.order_id == order_id:
+            if report.is_ended:
+                return installer
+            if report.total_bytes:
+                work.job.progress(report.done_bytes / report.total_bytes)
+        await _check_alive(work, installer, silence)
+        await trio.sleep(POLL_S)
+        installer = await work.installer()
+
+
 async def _check_alive(work: MachineStage, installer: InstallerRecord, silence: Silence) -> None:
-    what = "its installer stopped calling" * (silence.measure(installer) >= SILENT_S_MAX)
+    """Raise WrongStateForThis if the installer has stopped calling, or its machine has lost power or restarted."""
+    what = ""
+    if silence.measure(installer) >= SILENT_S_MAX:
+        what = "its installer stopped calling"
     if silence.is_in_doubt():
         if await work.is_off():
             what = "it lost power"
-            await work.commit(lambda each: installers.note_ended(each, installer))
-        elif any(each.created_s > installer.seen_s for each in (await work.fleet()).claimants.get(work.machine.id, ())):
-            what = "it restarted"
+            await work.commit(lambda connection: installers.note_ended(connection, installer))
+        else:
+            fleet = await work.fleet()
+            claimants = fleet.claimants.get(work.machine.id, ())
+            if any(each.created_s > installer.seen_s for each in claimants):
+                what = "it restarted"
     if what:
         raise WrongStateForThis(f"{what} before the disks were finished; repeat the command")

@@ -133,7 +133,7 @@ def _verify_of(verify_ca: str) -> str:
 
 
 def with_bmc(info: Mapping[str, Any], bmc: BmcRecord | None) -> dict[str, Any]:
-    """Return the `driver_info` to show: the stored keys, or those of the machine's BMC if that was set in another way since."""
+    """Return the `driver_info` to show: the stored keys, or those of the machine's BMC if it was set otherwise since."""
     if bmc is None:
         return dict(info)
     address = BmcAddress.parse(bmc.url)

@@ -253,7 +253,7 @@ def _set_bmc(transaction: TransactionContext, context: Context, machine: Machine
 
 
 def _link(transaction: TransactionContext, context: Context, machine: MachineRecord, node: str) -> None:
-    """Record that the machine is this node, or no node for an empty name. If the node is a host, its BMC passes to the machine."""
+    """Record that the machine is this node, or no node for an empty name. A host's BMC passes to its machine."""
     connection = transaction.connection
     if node:
         for other in store.all_of(connection, MachineRecord, node=node):

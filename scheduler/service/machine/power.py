@@ -5,12 +5,14 @@ These are no tasks: a task can run late, or again from a restored database, and 
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 import trio
 from sqlalchemy import Connection
 
 from ringstead_common.messages import short
+from ringstead_common.trio_waiting import polls
 from scheduler.answers.machines import MachineDetails
 from scheduler.bmc.login import BmcLogin
 from scheduler.errors import RequestError
@@ -91,8 +93,9 @@ async def _switch(request: PowerMachine, context: Context, machine: MachineRecor
         elif not await bmc.is_off():
             await bmc.shut_down()
             with trio.move_on_after(SHUTDOWN_S_MAX):
-                while not await bmc.is_off():  # noqa: ASYNC110 (a BMC sends no events)
-                    await trio.sleep(power.POLL_S)
+                async for _ in polls(math.inf, power.POLL_S):
+                    if await bmc.is_off():
+                        break
 
     if request.change not in ("", "on"):
         if request.force:

@@ -79,7 +79,10 @@ class _Subject:
 
     @classmethod
     async def read(cls, context: Context, name: str) -> _Subject:
-        """Read an idle machine, with its cluster's nodes and boot service. Raises WrongStateForThis if nothing can be installed."""
+        """Read an idle machine, with its cluster's nodes and boot service.
+
+        Raises WrongStateForThis if the cluster cannot install machines.
+        """
 
         def read(transaction: TransactionContext) -> _Subject:
             connection = transaction.connection
@@ -134,7 +137,7 @@ class _Subject:
                 consent.approve(inventory, serial, bytes_min)
 
     async def check_start(self, key: str, *, may_restart: bool) -> None:
-        """Raise WrongStateForThis if no installer can be started on the machine. With a `key` none is needed: that one runs."""
+        """Raise WrongStateForThis if no installer can be started on the machine. With a `key`, that one runs already."""
         from scheduler.metal.tasks.booting import uses_media
 
         machine = self.machine
@@ -237,9 +240,8 @@ async def inspect_machine(request: InspectMachine, context: Context) -> MachineD
     dead_node(subject.nodes, request.replaces)  # refuses a wrong name before the machine is started
     if not subject.is_fake:
         await subject.check_start(key, may_restart=request.restart)
-    if subject.machine.state in _WRITTEN:
-        during = done = failed = subject.machine.state
-    else:
+    during = done = failed = subject.machine.state
+    if subject.machine.state not in _WRITTEN:
         during = State.INSPECTING
         done = State.AVAILABLE if request.provide else State.MANAGEABLE
         failed = State.INSPECT_FAILED
@@ -291,7 +293,7 @@ async def check_machine(request: CheckMachine, context: Context) -> MachineDetai
 
 @handles(DeployMachine)
 async def deploy_machine(request: DeployMachine, context: Context) -> MachineDetails:
-    """Check the request, and start the task that writes a cloud image and its config drives to one of the machine's disks."""
+    """Check the request, and start the task that writes a cloud image and its config drives to a disk of the machine."""
     from scheduler.metal.tasks.writing import check_image
 
     subject = await _Subject.read(context, request.name)
