@@ -125,7 +125,7 @@ class Folder:
         await self._in_thread(partial(sync_directory, self.path))
 
     async def check_mark(self, cluster: str) -> None:
-        """Raises DestinationFailed unless `mark` has been called for this very folder."""
+        """Check that `mark` has been called for this very folder. Raises DestinationFailed."""
         with trio.move_on_after(_ANSWER_S_MAX) as waiting:
             is_marked = await self._in_thread(self._marker(cluster).exists)
         if waiting.cancelled_caught:

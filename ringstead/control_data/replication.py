@@ -120,7 +120,7 @@ def write_marker(database: Path, marker: Marker) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _JournalEnd:
-    """Where the next entry goes."""
+    """The place of the journal's next entry."""
 
     journal_id: int
     index: int
@@ -173,7 +173,7 @@ class Replication:
 
     @property
     def deadline_s(self) -> float:
-        """When the controller must stop, unless the lease is renewed."""
+        """The time when the controller must stop, unless the lease is renewed."""
         return self._renewed_s + STOP_SHARE * self.lease_s if self.automatic else math.inf
 
     @property
@@ -194,7 +194,7 @@ class Replication:
 
     @property
     def stalled_s(self) -> float:
-        """For how long no copy has ended, and none has stored a block. A large image takes minutes."""
+        """The seconds since a copy last ended or stored a block. A large image takes minutes."""
         return self._now_s() - max(self._copied_s, self._progress_s)
 
     @property
@@ -289,7 +289,10 @@ class Replication:
             return True
 
     def _may_be_behind(self, head: Head, marker: Marker) -> bool:
-        """After a crash, SQLite silently drops the commits behind a damaged part of its log. The store has them all."""
+        """Whether the local database may lack commits that the store has.
+
+        After a crash, SQLite silently drops the commits behind a damaged part of its log.
+        """
         has_crashed = self.automatic and head.complete and head.lease_s > 0
         return has_crashed and not marker.restored and not self.shares_file
 
@@ -328,7 +331,7 @@ class Replication:
                 self._renewed_s = max(self._renewed_s, started_s)
 
     async def step_down(self, *, undo: bool = False) -> None:
-        """From now on, let the other controllers take over first."""
+        """Let the other controllers take over first, from now on."""
         async with self._locked():
             await self._note(replace(read_marker(self.file.path), stepped_down=not undo))
 

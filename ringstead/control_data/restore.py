@@ -86,7 +86,7 @@ def settings_after(backup: Backup, config_class: type[C], path: Path) -> C:
 
 
 def check_cluster(backup: Backup, key_file: Path) -> None:
-    """Raises UsageError if the key file is of another cluster."""
+    """Check that an existing key file is of the backup's cluster. Raises UsageError."""
     saved = _find(backup, backup.places.key_file)
     if key_file.exists() and (
         not saved or bytes.fromhex(plain_utf8(saved.data).decode()) != load_cluster_key(key_file)

@@ -62,7 +62,7 @@ QUOTA_KINDS: Final = (QUOTAS, "service-quotas")
 
 
 async def read_records(store: ObjectStore) -> list[SavedRecord]:
-    """Raises StoreError."""
+    """Read the store's internal records for a backup. Raises StoreError."""
     records = []
     for kind in OBJECTS:
         with suppress(NoSuchContainer):

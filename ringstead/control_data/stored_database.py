@@ -53,7 +53,7 @@ _CHANGED: Final = "the scheduler's database changed while it was read; try again
 
 
 class Block(NamedTuple):
-    """Where one piece of the image is."""
+    """The place and digest of one piece of the image."""
 
     term: str
     number: int
@@ -129,7 +129,7 @@ class StoredDatabase:
         self.now_us = store.now_us
 
     async def head(self) -> Head | None:
-        """None if no controller has written one. Raises RingsteadError for a later format."""
+        """Read the head record; None if no controller has written one. Raises RingsteadError for a later format."""
         known = self._known
         try:
             record = await self._store.records.read(

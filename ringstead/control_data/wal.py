@@ -73,7 +73,7 @@ class LogReader:
                 return changed
 
     def pages(self, numbers: range) -> dict[int, bytes]:
-        """Those of these pages that the log had at the last `advance`.
+        """Return those of these pages that the log had at the last `advance`.
 
         The caller holds a read transaction from before that. SQLite then starts a new log only if the database's file has
         all of this one, and nothing is returned.

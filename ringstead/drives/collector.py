@@ -77,7 +77,10 @@ def _own_folder(folder: Path) -> Path:
 
 
 def _check_owner(folder: Path, *, may_be_shared: bool) -> None:
-    """In a shared folder such as /tmp, the sticky bit keeps others from replacing our entries."""
+    """Check that no other user can change the folder.
+
+    In a shared folder such as /tmp, the sticky bit keeps others from replacing our entries.
+    """
     found = folder.lstat()
     is_guarded = not found.st_mode & 0o022 or (may_be_shared and found.st_mode & stat.S_ISVTX)
     if found.st_uid not in (0, os.geteuid()) or not is_guarded:

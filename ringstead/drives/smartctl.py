@@ -162,7 +162,10 @@ def _values(said: Any, model: str, drive: BlockDevice) -> Values | None:
 
 
 def _nvme_values(said: Any) -> Values | None:
-    """Its count of error log entries is left out: that grows with every command that the drive does not know."""
+    """Read the values of an NVMe drive from smartctl's answer.
+
+    Its count of error log entries is left out: that grows with every command that the drive does not know.
+    """
     log = _at(said, "nvme_smart_health_information_log")
     if (warnings := _number(log, "critical_warning")) is None:
         return None

@@ -79,7 +79,7 @@ def netboot_findings(states: Mapping[str, Mapping[str, Any]]) -> Iterator[Findin
 
 
 def link_findings(report: LinkReport) -> list[Finding]:
-    """At most one, however many links to other sites have trouble."""
+    """Return at most one finding, however many links to other sites have trouble."""
     if not (troubled := report.troubled):
         return []
     several = f"replication to {len(troubled):,} targets is blocked or failing"
@@ -104,7 +104,7 @@ def of_maintenance(member: Member) -> Finding:
 def during_maintenance(
     verdict: HealthVerdict, devices: Iterable[tuple[Device, Statistics | None]], closed: Iterable[Member]
 ) -> HealthVerdict:
-    """Where only nodes in maintenance are down, do not advise to remove them."""
+    """Take the advice to remove nodes out of the verdict, if only nodes in maintenance are down."""
     names = {member.place.address: member.name for member in closed}
     down = {device.node for device, figures in devices if figures is None}
     if not down or not down <= names.keys() or not verdict.detail.endswith("gone for good"):
@@ -164,7 +164,10 @@ def of_held_tasks(count: int) -> Finding:
 
 
 def of_pools_down(problems: Mapping[str, str]) -> Finding:
-    """Their servers and volumes cannot be managed. `problems` is by name."""
+    """Return the finding about pools that don't answer, so that their servers and volumes can't be managed.
+
+    `problems` is by name.
+    """
     if len(problems) == 1:
         ((name, problem),) = problems.items()
         text = f"pool {name} does not answer ({problem.removeprefix(f'pool {name}: ')})"

@@ -38,7 +38,10 @@ class RepairProgress:
 
     @classmethod
     def of(cls, nodes: Sequence[Sequence[Mapping[str, Any]]]) -> RepairProgress | None:
-        """From the statistics of each node's daemons, with an empty one for each that is silent. None: no work is known."""
+        """Sum up the statistics of each node's daemons, with an empty one for each that is silent.
+
+        None: no work is known.
+        """
         every = [one for node in nodes for one in node]
         working = [one for one in every if _has_work(one)]
         if not working:

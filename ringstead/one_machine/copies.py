@@ -55,7 +55,7 @@ def lock_owner(directory: DataDirectory) -> int:
 
 
 def settle_in(directory: DataDirectory, former_owner: int) -> list[str]:
-    """If this folder is a copy, cut it off from its original; -> what to tell the operator.
+    """Cut this folder off from its original, if it is a copy. Returns what to tell the operator.
 
     To be called with the supervisor's lock held; `former_owner`: whom the lock named before. Raises RingsteadError.
     """
@@ -88,7 +88,7 @@ def holds_copy(directory: DataDirectory) -> bool:
 
 
 def check_node_folder(directory: DataDirectory) -> None:
-    """Raises ConfigError if this is a copy of a node's folder."""
+    """Refuse a copy of a node's folder. Raises ConfigError."""
     last = read_home(directory)
     # Earlier releases did not keep a node's record up to date, and recorded no host name.
     if last and last.host_name and (original := original_of(directory, last)):
@@ -99,7 +99,7 @@ def check_node_folder(directory: DataDirectory) -> None:
 
 
 def check_served_folder(directory: DataDirectory) -> None:
-    """Raises ConfigError if a single service must not start here: in a copy that `settle_in` has not cut off."""
+    """Refuse to start a single service in a copy that `settle_in` has not cut off. Raises ConfigError."""
     if directory.member_file.exists():
         check_node_folder(directory)
     elif (last := read_home(directory)) and (original := original_of(directory, last)):
@@ -152,7 +152,7 @@ def _running_elsewhere(here: Path, pid: int) -> str:
 
 
 def _check_devices(directory: DataDirectory) -> None:
-    """Raises RingsteadError for devices whose directories are not in the copy."""
+    """Refuse devices whose directories are not in the copy. Raises RingsteadError."""
     inside = directory.path.resolve()
     for path in directory.devices_dir.iterdir() if directory.devices_dir.is_dir() else ():
         if not path.resolve().is_relative_to(inside):

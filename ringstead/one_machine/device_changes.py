@@ -44,7 +44,7 @@ class DeviceChanges:
         return self._change("add a device", change)[-1]
 
     def set_weight(self, name: str, weight: float) -> None:
-        """With 0 the device is emptied."""
+        """Set a device's weight. With 0 the device is emptied."""
         self._change(
             f"set_weight {name} {weight:g}",
             lambda topology: [with_weight(one, weight) if one.name == name else one for one in _disks(topology, name)],

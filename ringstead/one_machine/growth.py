@@ -55,7 +55,7 @@ class NewDevice:
 
     @property
     def text(self) -> str:
-        """As `ringstead ring add` takes it."""
+        """The device as `ringstead ring add` takes it."""
         return f"r1z{self.zone}-{NODE}:{self.port}/{self.name}"
 
 

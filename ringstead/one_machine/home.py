@@ -40,7 +40,7 @@ _STATX_BTIME_OFFSET: Final = 80
 
 @dataclass(frozen=True)
 class Home:
-    """Where a folder is. Earlier releases record only the path and the inode."""
+    """A folder's path, and what identifies it and its machine. Earlier releases record only the path and the inode."""
 
     path: str
     inode: int = 0
@@ -65,7 +65,7 @@ def is_copied(last: Home, now: Home, *, original_in_sight: bool) -> bool:
 
 
 def original_of(directory: DataDirectory, last: Home) -> str:
-    """Where the cluster is that this folder was copied from since its last start; empty if it was not."""
+    """Return the place of the cluster that this folder was copied from since its last start; empty if it was not."""
     now = home_of(directory)
     if not is_copied(last, now, original_in_sight=is_twin(Path(last.path), directory.path)):
         return ""
@@ -81,7 +81,7 @@ def home_of(directory: DataDirectory) -> Home:
 
 
 def read_home(directory: DataDirectory) -> Home | None:
-    """Where a folder was at its last start; None if that is not recorded."""
+    """Return where a folder was at its last start; None if that is not recorded."""
     try:
         found = json.loads((directory.path / HOME_NAME).read_text())
         home = Home(**{field.name: found[field.name] for field in fields(Home) if field.name in found})
@@ -121,7 +121,10 @@ def _has_lasting_id() -> bool:
 
 
 def _birth_ns(path: Path) -> int:
-    """By statx(2), which Python does not offer. Inode numbers repeat: the root of each ext4 volume has the same."""
+    """Return a file's birth time by statx(2), which Python does not offer; 0 if it is unknown.
+
+    Inode numbers are not enough: the root of each ext4 volume has the same.
+    """
     statx, result = getattr(ctypes.CDLL(None), "statx", None), ctypes.create_string_buffer(_STATX_BYTES)
     if statx is None or statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, result) != 0:
         return 0

@@ -59,7 +59,7 @@ def _is_free(shape: Shape, port: int) -> bool:
 
 
 def api_url(directory: DataDirectory) -> str:
-    """Where clients find it; empty while it is off. Raises ConfigError."""
+    """Return the URL of the HTTP service; empty while it is off. Raises ConfigError."""
     path = directory.config_file(API)
     if not path.exists():
         return ""

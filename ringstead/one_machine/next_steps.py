@@ -17,7 +17,7 @@ FIRST_SERVER = ("image demo", "server create web --flavor tiny --image demo", "s
 
 
 def print_next_steps(running: Running) -> None:
-    """To standard output: in colour on a terminal, plain elsewhere."""
+    """Print the next steps to standard output: in colour on a terminal, plain elsewhere."""
     lines = next_steps(running)
     if not sys.stdout.isatty():
         print("\n".join(text for _, text in lines), flush=True)

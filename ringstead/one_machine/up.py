@@ -167,7 +167,7 @@ def _run(
 def fork_servers(
     loads: Mapping[str, Callable[[], None]], say: Callable[[str], None]
 ) -> Iterator[dict[str, ForkServer]]:
-    """By kind: a server for each different way to load; none where the system refuses.
+    """Start a fork server for each different way to load, and yield them by kind; none where the system refuses.
 
     What the first of them loads is loaded here already: others load more, and the pages of that are then all of theirs.
     """
@@ -218,7 +218,7 @@ def _host_specs(directory: DataDirectory) -> list[ServiceSpec]:
 
 
 async def _shut_down_guests(directory: DataDirectory) -> None:
-    """While they still have their disks on the ring. Only the first call waits for them."""
+    """Shut the guests down while they still have their disks on the ring. Only the first call waits for them."""
     with contextlib.suppress(ClusterDown):
         path = control_path(directory.run_dir, HOSTS)
         await trio.to_thread.run_sync(ask, path, "shut_down_guests", SHUT_DOWN_S + STOP_S, abandon_on_cancel=True)
@@ -232,7 +232,9 @@ def _simulator_command(directory: DataDirectory, shape: Shape) -> tuple[str, ...
 
 
 def grow_if_asked(directory: DataDirectory, asked: Mapping[str, Any], say: Callable[[str], None]) -> bool:
-    """Where more zones or devices are asked for than there are, let them join; say so, or why they can't; whether any did.
+    """Add zones or devices, where more are asked for than there are.
+
+    Says so, or why it can't. Returns whether any joined.
 
     Through the command line, in a process of its own: what it loads is gone from memory when it is done.
     """
@@ -386,7 +388,9 @@ def _make_secrets() -> dict[str, str]:
 
 
 async def _make_user(directory: DataDirectory, credentials: Mapping[str, str]) -> None:
-    """Through the command line, in a process of its own: what it loads is gone from memory when it is done."""
+    """Create the first user through the command line, in a process of its own: what it loads is gone from memory when it
+    is done.
+    """
     project_user = f"{FIRST_PROJECT}:{FIRST_USER}"
     command = [sys.executable, "-m", "ringstead", "user", "add", project_user, "--admin", "--renew"]
     command += ["--data", str(directory.path), "--access-key", credentials["AWS_ACCESS_KEY_ID"], "--json"]
@@ -467,7 +471,10 @@ def lock(directory: DataDirectory) -> Iterator[None]:
 
 
 def _check_device_ports(directory: DataDirectory) -> None:
-    """Raises ClusterBusy where the port of a device is taken: by the original, if this is a copy that does not know it."""
+    """Check that the devices' ports are free.
+
+    Raises ClusterBusy. The original has them, if this is a copy that does not know it.
+    """
     if is_copy(directory.key_file):
         return
     for place in ring_devices(directory).values():

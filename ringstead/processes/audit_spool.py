@@ -40,7 +40,10 @@ class SpoolFile:
             os.close(descriptor)
 
     def _create(self, folder: int, entry: Mapping[str, object]) -> None:
-        """By descriptor: if the folder were replaced meanwhile, root could give away a file in a folder of root's."""
+        """Create the spool file with its first entry.
+
+        It works by descriptor: if the folder were replaced meanwhile, root could give away a file in a folder of root's.
+        """
         unfinished = f"{self.path.stem}.new"
         self._descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)
         try:

@@ -21,7 +21,9 @@ def control_path(socket_dir: Path, name: str) -> Path:
 
 
 def gateway_path(socket_dir: Path) -> Path:
-    """Where a node's agent takes requests for the active controller (`ringstead.node.controllers.gateway`)."""
+    """Return the socket at which a node's agent takes requests for the active controller
+    (`ringstead.node.controllers.gateway`).
+    """
     return socket_dir / "controller-gateway.sock"
 
 

@@ -100,7 +100,7 @@ def of_all_silent(services: Sequence[SilentService], proxy_title: str) -> list[F
 
 
 def worst_first(findings: Sequence[Finding]) -> list[Finding]:
-    """By level, and within a level the outages first."""
+    """Sort the findings by level, and within a level put the outages first."""
     ranks = {kind: rank for rank, kind in enumerate(_OUTAGES)}
     return sorted(findings, key=lambda finding: (-finding.level, ranks.get(finding.kind, len(ranks))))
 

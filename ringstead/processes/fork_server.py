@@ -141,7 +141,7 @@ class ForkedProcess:
         self.returncode: int | None = None
 
     def poll(self) -> int | None:
-        """Its exit code (negative: the signal that ended it), None while it runs."""
+        """Return the exit code (negative: the signal that ended it), or None while the process runs."""
         return self._wait(os.WNOHANG)
 
     def wait(self) -> int:
@@ -207,7 +207,7 @@ def _flush() -> None:
 
 
 def become_subreaper(is_on: bool = True) -> None:
-    """While it is on, orphans among this process's descendants become its children. Raises OSError."""
+    """Make orphans among this process's descendants its children, or stop that. Raises OSError."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(_PR_SET_CHILD_SUBREAPER, int(is_on), 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")

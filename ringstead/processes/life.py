@@ -69,7 +69,7 @@ class Stop:
 
 
 def tie_to_supervisor() -> None:
-    """If a supervisor started this process, end with it. To be called before anything else is opened."""
+    """End this process with the supervisor that started it, if one did. Call it before anything else is opened."""
     parent = os.environ.pop(PARENT_VARIABLE, "")
     if not parent:
         return
@@ -109,7 +109,10 @@ def take_ready_pipe() -> Callable[[], None]:
 
 
 def settle() -> None:
-    """Once everything is loaded: what is there now lives for good, so the collector need not look at it again."""
+    """Exempt all present objects from garbage collection.
+
+    Call it once everything is loaded: what is there then lives for good.
+    """
     gc.collect()
     gc.freeze()
     gc.set_threshold(*_GC_THRESHOLDS)

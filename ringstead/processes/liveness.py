@@ -39,7 +39,7 @@ class SilentService:
 
 
 async def silent_services(socket_dir: Path, timeout_s: float = PROBE_TIMEOUT_S) -> list[SilentService]:
-    """Those of the processes with sockets in this folder, by name. Takes `timeout_s` if there is one."""
+    """Return the processes with sockets in this folder that don't answer, by name. Takes `timeout_s` if there is one."""
     answers: dict[str, Answer | None] = {}
     paths = await trio.to_thread.run_sync(lambda: list(socket_dir.glob("*.control")))
     threads = trio.CapacityLimiter(len(paths) or 1)
@@ -72,7 +72,10 @@ def is_suspended(pid: int) -> bool:
 
 
 def _answer(path: Path, operation: str, timeout_s: float) -> Answer | None:
-    """None if a process listens and says nothing, or has a full queue of connections; empty if none listens."""
+    """Ask a control socket.
+
+    Returns None if a process listens and says nothing, or has a full queue of connections; empty if none listens.
+    """
     try:
         return ask(path, operation, timeout_s)
     except ClusterDown as error:

@@ -56,7 +56,7 @@ class BoundedFile:
             self._size += os.write(self._fd, line)
 
     def close(self) -> None:
-        """Not to be written to after this."""
+        """Close the file. Nothing may be written after this."""
         os.close(self._fd)
 
     def _open(self) -> None:

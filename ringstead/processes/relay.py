@@ -42,7 +42,7 @@ class LinkBroken(Exception):
 
 
 def relay_path(socket_dir: Path) -> Path:
-    """Where this machine's controller listens while it is active."""
+    """Return the socket at which this machine's controller listens while it is active."""
     return socket_dir / "controller-relay.sock"
 
 

@@ -32,7 +32,7 @@ _LEVELS: Final = {"safe": Level.ATTENTION, "stalled": Level.FAILING}
 
 
 def controller_news(socket_dir: Path) -> News:
-    """From this machine's controller, if it is active. Blocks."""
+    """Ask this machine's controller about the disks on the ring, if it is active. Blocks."""
     try:
         answer = ask(control_path(socket_dir, "controller"), "request", ASK_S_MAX, type="ShowRingHealth")
     except ClusterDown:
@@ -85,7 +85,7 @@ def is_host(address: str, news: Iterable[News]) -> bool:
 
 
 def ring_findings(health: RingHealth | None) -> list[Finding]:
-    """Their levels are those that objects in the same state have."""
+    """Turn the troubles of disks on the ring into findings, with the levels that objects in the same state have."""
     troubles = health.troubles if health else ()
     return [
         Finding(

@@ -35,7 +35,7 @@ def tcp_address(node: str, port: int) -> str:
 
 
 def local_url(listen: str, port: int) -> str:
-    """Where clients on this machine reach an HTTP server that listens there."""
+    """Return the URL at which clients on this machine reach an HTTP server that listens there."""
     host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen, listen)
     return f"http://{tcp_address(host, port)}"
 

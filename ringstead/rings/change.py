@@ -261,7 +261,10 @@ class Progress:
 
 
 def progress(settings: ProxyConfig, generations: Generations, *, ask_replicator: bool = True) -> Progress:
-    """As of now. Does not raise where the replicator does not answer; without `ask_replicator` it is not waited for."""
+    """Return the present progress of a ring change.
+
+    It does not raise where the replicator does not answer; without `ask_replicator` that is not waited for.
+    """
     generations.poll()
     orders = generations.state.orders
     try:

@@ -52,7 +52,7 @@ class RingFollower:
     """
 
     def __init__(self, config: Any, *, absent_too: bool = False, backup: bool = False) -> None:
-        """Raises ConfigError."""
+        """Load the rings that the settings name, and find this machine's devices. Raises ConfigError."""
         self._absent_too = absent_too
         self._node: str = config.node
         self._devices_dir: Path = config.devices_dir

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def load_ring(path: Path) -> Ring:
-    """Raises ConfigError."""
+    """Load a ring file. Raises ConfigError."""
     from ring.ring import Ring, RingFileError
 
     try:

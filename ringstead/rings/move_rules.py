@@ -152,7 +152,10 @@ def _reused_id(rings: Sequence[Ring], after: Ring) -> str:
 
 
 def _too_small(rings: Sequence[Ring], after: Ring, conditions: Conditions, held_bytes: Mapping[int, float]) -> str:
-    """Only for a change that takes capacity from working disks: any other may be what a full cluster needs."""
+    """Say why the data would not fit after a change; empty if it would.
+
+    It judges only a change that takes capacity from working disks: any other may be what a full cluster needs.
+    """
     kept = {disk.id: disk for disk in after.disks}
     shrinks = any(
         (weight(kept[disk.id]) if disk.id in kept else 0) < weight(disk)
@@ -290,7 +293,7 @@ def same_placement(one: Ring, other: Ring) -> bool:
 
 
 def rings_with_shares(rings: Sequence[Ring], disks: Iterable[Device]) -> list[Ring]:
-    """Those of the rings that give data to exactly these disks, with the same weights, classes and zones."""
+    """Return the rings that give data to exactly these disks, with the same weights, classes and zones."""
     wanted = _shares(disks)
     return [ring for ring in rings if _shares(ring.disks) == wanted]
 

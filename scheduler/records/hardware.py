@@ -103,7 +103,7 @@ class VirtualHardware:
         return self is PLAIN or self.chosen().items() <= {("os_type", "linux"), ("tpm", False)}
 
     def unversioned(self) -> VirtualHardware:
-        """With only the chipset of its machine type. Images and backups outlive QEMU's versions."""
+        """Return the hardware with only the chipset of its machine type. Images and backups outlive QEMU's versions."""
         return replace(self, machine_type=self.machine_type and chipset_of(self.machine_type))
 
     def summary(self) -> str:

@@ -134,7 +134,7 @@ class PoolSecrets:
             return ""
 
     def seal_json(self, place: str, value: object) -> bytes:
-        """For a column of the caller's. `place` names the column and the row, and is needed to open it."""
+        """Encrypt a value for a column of the caller's. `place` names the column and the row, and is needed to open it."""
         return self.seal_bytes(place, json.dumps(value).encode())
 
     def open_json(self, place: str, sealed: bytes) -> Any:

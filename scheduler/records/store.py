@@ -162,7 +162,7 @@ def find_by(connection: Connection, kind: type[R], column: str, wanted: Collecti
 def find_containing(
     connection: Connection, kind: type[R], column: str, wanted: Collection[str], /, **where: str
 ) -> list[R]:
-    """Those of `all_of` that have one of these texts in the column's list, in any order.
+    """Return the records of `all_of` that have one of these texts in the column's list, in any order.
 
     No index covers a list. But the database searches its JSON text much faster than records are built.
     """
@@ -302,7 +302,10 @@ def _select(table: Table, *where: str, lock: bool = False) -> Executable:
 
 @cache
 def _select_containing(table: Table, column: str, names: tuple[str, ...], *where: str) -> Executable:
-    """Both databases have `replace`, and unlike LIKE it has no special characters."""
+    """Build the query for rows whose column contains a text.
+
+    Both databases have `replace`, and unlike LIKE it has no special characters.
+    """
     text = table.c[column].cast(String)
     contains = or_(*(func.replace(text, bindparam(name, type_=String), "") != text for name in names))
     return select(table).where(contains, *(table.c[name] == bindparam(name) for name in where))

@@ -36,7 +36,7 @@ _AWAKE: Final = (ServerState.ACTIVE, ServerState.PAUSED, ServerState.SUSPENDED)
 
 
 class Restart(Enum):
-    """When a server that is off is started without being asked to."""
+    """The rule for starting a server that is off without being asked to."""
 
     NEVER = "never"
     AFTER_FAILURE = "after-failure"
@@ -204,7 +204,7 @@ class ImageRecord:
 
     @property
     def as_uploaded(self) -> ImageRecord:
-        """With the format, object, size and checksum that its owner knows."""
+        """Return the image with the format, object, size and checksum that its owner knows."""
         if not self.upload_format:
             return self
         return replace(
@@ -322,7 +322,7 @@ class ServerOptions(JsonFields):
     swap_bytes: int = field(default=0, metadata=OMIT_DEFAULT)
 
     def noting(self, flavor: FlavorRecord) -> ServerOptions:
-        """With what a server remembers of its flavor, which may be changed or deleted later."""
+        """Return the options with what a server remembers of its flavor, which may be changed or deleted later."""
         return replace(self, flavor_id=flavor.id, flavor_name=flavor.name, extra_specs=dict(flavor.extra_specs))
 
 
@@ -403,7 +403,7 @@ class ServerRecord:
 
     @property
     def flavor_id(self) -> str:
-        """That of the flavor that it was created or resized with. Empty if an earlier release did that."""
+        """The id of the flavor that it was created or resized with. Empty if an earlier release did that."""
         return self.options.flavor_id if self.options.flavor_name == self.flavor else ""
 
     @property

@@ -190,7 +190,7 @@ class LayoutHealth:
 
     @property
     def text(self) -> str:
-        """Its state in a clause or two."""
+        """The state in a clause or two."""
         width, unit = self.layout.width, unit_of(self.layout)
         said = ["some objects are lost"] * self.lost
         if not self.readable:

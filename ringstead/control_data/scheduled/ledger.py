@@ -116,18 +116,18 @@ class Ledger:
         return next(reversed(self.in_state(GOOD, target)), None)
 
     def begun(self, entry: Entry, number: int) -> Ledger:
-        """With a backup that is about to be written. Raises Superseded."""
+        """Return the ledger with a backup that is about to be written. Raises Superseded."""
         if number <= self.number or not self.active_since_s:
             raise Superseded("another backup has just begun, or the schedule was removed")
         entries = (*self.abandoned().entries, entry)
         return replace(self, number=number, entries=entries[-ENTRIES_MAX:])
 
     def abandoned(self) -> Ledger:
-        """With the backup that is being written condemned."""
+        """Return the ledger with the backup that is being written condemned."""
         return self._condemning([self.writing.name] if self.writing else [])
 
     def finished(self, entry: Entry) -> Ledger:
-        """With a backup that was read back. Raises Superseded."""
+        """Return the ledger with a backup that was read back. Raises Superseded."""
         good = replace(entry, state=GOOD)
         if good in self.entries:  # by a write that seemed to have failed
             return self
@@ -137,20 +137,20 @@ class Ledger:
         return replace(self, entries=entries, failures=())
 
     def failed(self, failure: Failure, name: str) -> Ledger:
-        """With a failed attempt. `name` is that of its backup, if it had begun one."""
+        """Return the ledger with a failed attempt. `name` is that of its backup, if it had begun one."""
         others = [one for one in self.failures if one.node != failure.node]
         ledger = self.abandoned() if self.writing and self.writing.name == name else self
         return replace(ledger, failures=(*others, failure)[-FAILURES_MAX:])
 
     def pruned(self, schedule: Schedule, present: Collection[str]) -> Ledger:
-        """With the good backups condemned that are beyond `keep`. Only those with a name in `present` count."""
+        """Return the ledger with the good backups beyond `keep` condemned. Only those with a name in `present` count."""
         if not schedule.keep:
             return self
         names = [one.name for one in self.in_state(GOOD, schedule.target) if one.name in present]
         return self._condemning(names[: -schedule.keep])
 
     def without(self, deleted: Collection[str], undeleted: str) -> Ledger:
-        """After a pruning."""
+        """Return the ledger without the backups that a pruning has deleted."""
         entries = tuple(one for one in self.entries if one.name not in deleted)
         return replace(self, entries=entries, undeleted=undeleted)
 

@@ -64,7 +64,7 @@ class Machine:
         return await collect(self.store, self.folder, self.proxy_file, more, scratch, spare_bytes)
 
     async def site_key(self) -> SiteKey:
-        """Raises UsageError and StoreError."""
+        """Return the key that seals backups. Raises StoreError, and UsageError if there is no recovery key."""
         if (key := await self.store.keys.site_key()) is None:
             raise UsageError("the cluster has no recovery key; run `ringstead key recovery create`")
         return key

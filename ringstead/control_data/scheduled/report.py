@@ -70,7 +70,7 @@ class BackupReport:
 
     @property
     def findings(self) -> list[Finding]:
-        """At most one."""
+        """Return the worst problem as a finding, if there is one."""
         if self.schedule is None or not self.problems:
             return []
         remedy = "`ringstead backup control run` makes one now"
@@ -104,7 +104,7 @@ class BackupReport:
 
 
 async def read_report(records: BackupRecords, timeout_s: float) -> BackupReport | None:
-    """None while the store can't tell."""
+    """Read the state of the scheduled backups; None while the store can't tell."""
     with trio.move_on_after(timeout_s):
         try:
             schedule = await records.schedule()

@@ -33,7 +33,10 @@ def note_pid(folder: Path, pid: int) -> None:
 
 
 def noted_pid(folder: Path) -> int:
-    """Raises OSError unless that very process still runs in a network namespace of its own."""
+    """Return the pid in the folder's file.
+
+    Raises OSError unless that very process still runs in a network namespace of its own.
+    """
     with suppress(FileNotFoundError, ProcessLookupError, ValueError):
         pid, started = (folder / _PID_FILE).read_text().split()
         if _start_time(int(pid)) == started and not os.path.samefile(f"/proc/{pid}/ns/net", "/proc/self/ns/net"):
@@ -48,7 +51,7 @@ def _set_namespace(descriptor: int) -> None:
 
 @contextmanager
 def thread_inside(path: str, kind: str) -> Iterator[None]:
-    """Only this thread, and only within the block."""
+    """Enter the namespace at `path`: only with this thread, and only within the block."""
     with open(f"/proc/thread-self/ns/{kind}", "rb") as own, open(path, "rb") as other:
         _set_namespace(other.fileno())
         try:

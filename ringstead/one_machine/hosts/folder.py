@@ -70,7 +70,7 @@ class HostsFolder:
 
     @property
     def public_key_file(self) -> Path:
-        """It is written last."""
+        """The file with the public SSH key. It is written last."""
         return self.path / "ssh/key.pub"
 
     @property
@@ -98,7 +98,7 @@ class HostsFolder:
 
 
 def require_packages() -> None:
-    """Raises RingsteadError, which names all that is missing."""
+    """Check that the packages for real guests are installed. Raises RingsteadError, which names all that is missing."""
     if commands := missing_packages(as_root=os.geteuid() == 0):
         raise RingsteadError(f"real guests need more packages: {commands}")
 

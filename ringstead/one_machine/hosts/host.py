@@ -114,7 +114,7 @@ class LocalHost:
 
     @property
     def namespaces(self) -> Namespaces:
-        """While it is on."""
+        """The host's namespaces. It has them only while it is on."""
         assert self._namespaces is not None, f"{self.name} is off"
         return self._namespaces
 

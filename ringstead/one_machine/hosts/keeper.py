@@ -26,7 +26,7 @@ RESTART_EVERY: Final = 5
 
 
 def _start(daemon: str) -> int:
-    """Its pid. It ends with this process, so that the next keeper can take its place."""
+    """Start a daemon, and return its pid. It ends with this process, so that the next keeper can take its place."""
     keeper = os.getpid()
     if pid := os.fork():
         return pid

@@ -74,7 +74,7 @@ def _hide_closed_kvm() -> None:
 
 
 def prepare(name: str, folder: Path, binds: Mapping[str, str]) -> None:
-    """Raises OSError."""
+    """Give a host's namespaces their host name, and mount its own folders. Raises OSError."""
     os.umask(0o022)
     socket.sethostname(name)
     own = {target: str(folder / source) for target, source in OWN_FOLDERS.items()}

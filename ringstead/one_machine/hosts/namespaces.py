@@ -55,7 +55,7 @@ def last_words(log: Path) -> str:
 
 
 class Namespaces:
-    """They exist from construction until `close`. All methods block."""
+    """A set of Linux namespaces, which exist from construction until `close`. All methods block."""
 
     def __init__(self, log: Path, prepare: Sequence[str] = ()) -> None:
         """`prepare` runs first inside, and ends by executing its further arguments. Raises ServiceFailed."""
@@ -80,7 +80,7 @@ class Namespaces:
 
     @property
     def is_alive(self) -> bool:
-        """False once process 1 has ended."""
+        """Whether process 1 of the namespaces still runs."""
         return self._unshare.poll() is None
 
     def command(self, *arguments: str | Path) -> list[str]:

@@ -29,7 +29,7 @@ ROOT_PROGRAMS: Final = {**network_needs.PROGRAMS, "nsenter": "util-linux"}
 
 
 def find_program(name: str) -> str | None:
-    """Also in the sbin folders, which an ordinary user's PATH lacks."""
+    """Find a program, also in the sbin folders, which an ordinary user's PATH lacks."""
     return shutil.which(name, path=os.pathsep.join((os.environ.get("PATH", ""), SYSTEM_PATH)))
 
 

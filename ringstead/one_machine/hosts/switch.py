@@ -36,7 +36,10 @@ def bridge_commands(number: int, address: str) -> list[str]:
 
 
 class Switch:
-    """It runs from construction until `close`. Methods block, and raise ServiceFailed."""
+    """The network between the hosts, with its DHCP server.
+
+    It runs from construction until `close`. Methods block, and raise ServiceFailed.
+    """
 
     def __init__(self, folder: Path, log: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)

@@ -54,7 +54,7 @@ _with_status: Final = stored_row_reader(ServerRecord, SERVERS, *_VERSION, *_STAT
 
 @dataclass(slots=True, eq=False)
 class CachedServer:
-    """Never modified; it is not frozen only because that is slow.
+    """A server's record in the cache. Never modified; it is not frozen only because that is slow.
 
     version         sorts by age
     configuration   the same object for as long as only state, fault, description, metadata, tags and lock change

@@ -14,7 +14,7 @@ R = TypeVar("R")
 
 
 class TableCache(Generic[R]):
-    """Its transactions must write nothing."""
+    """All records of one kind, in memory. Its transactions must write nothing."""
 
     def __init__(self, kind: type[R], read_all: Callable[[Connection], list[R]] | None = None) -> None:
         """`read_all` is a quicker way to all records, for when the changes are not known."""

@@ -7,6 +7,6 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class DeletedImageRecord:
-    """It is kept for good."""
+    """The id of a deleted image. It is kept for good."""
 
     id: str

@@ -51,7 +51,10 @@ class Template:
         return cls(values.get("platform", {}), values.get("nvram", {}), disks, values.get("has_vendor_device") is True)
 
     def restricted(self) -> Template:
-        """With only the settings that concern the guest alone. Whoever made the file chose them, so they are not trusted."""
+        """Return the template with only the settings that concern the guest alone.
+
+        Whoever made the file chose them, so they are not trusted.
+        """
         return replace(self, platform=_allowed(self.platform, _PLATFORM), nvram=_allowed(self.nvram, _NVRAM))
 
 

@@ -10,7 +10,7 @@ from old_imports import renamed_in
 
 @dataclass(frozen=True, slots=True)
 class AggregateRecord:
-    """With a `zone`, it takes only hosts of that zone."""
+    """A named set of hosts. With a `zone`, it takes only hosts of that zone."""
 
     id: str
     name: str

@@ -23,7 +23,7 @@ class Protection(Enum):
 
 
 class NetworkState(Enum):
-    """Only an active network takes new NICs."""
+    """The stage of a network's life. Only an active network takes new NICs."""
 
     CREATING = "creating"
     ACTIVE = "active"

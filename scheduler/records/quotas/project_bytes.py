@@ -57,7 +57,7 @@ def used_bytes(connection: Connection, project: str) -> int:
 
 
 def added_bytes(connection: Connection, project: str) -> int:
-    """By how much this transaction has changed the project's sum. Only for PostgreSQL."""
+    """Return the bytes by which this transaction has changed the project's sum. Only for PostgreSQL."""
     return int(connection.execute(_OF_TRANSACTION, {"project": project}).scalar_one())
 
 
@@ -160,7 +160,7 @@ class _Sql(NamedTuple):
     is_sqlite: bool
 
     def triggers(self, table: str) -> Iterator[tuple[str, Sequence[str]]]:
-        """For each event, the statements that create the table's trigger. They have a gap for its name."""
+        """Yield, for each event, the statements that create the table's trigger. They have a gap for its name."""
         keys = sorted({link.key if link.is_part else link.project for link in _links() if link.table == table})
         differences = [f"OLD.{key} <> NEW.{key}" for key in keys]
         differences.append(f"{self.size(table, 'OLD')} <> {self.size(table, 'NEW')}")

@@ -88,7 +88,7 @@ class PendingWrites:
         writer.active_s = self._cluster.monotonic()
 
     async def close(self) -> None:
-        """Before an orderly stop: begin no more entries, and wait until the rows are written and the pending rows gone."""
+        """Begin no more entries, and wait until the rows are written and the pending rows gone. An orderly stop calls it."""
         writers = self._writers
         self._writers = {}
         self.enabled = False
