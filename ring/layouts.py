@@ -29,6 +29,7 @@ from xxhash import xxh3_64_intdigest
 from ring.group_table import Numbers, group_table
 from ring.ring import Ring
 from ring.topology import Device
+from ringstead_common.counts import count_text
 
 CLASS_KEY: Final = "class"
 """The item of a device's `meta` that names its class."""
@@ -72,7 +73,7 @@ class Layout:
         return range(first, first + (1 << GROUP_BITS))
 
     def __str__(self) -> str:
-        copies = f"{self.width} replica{'s' * (self.width > 1)}"
+        copies = count_text(self.width, "replica")
         shape = copies if self.data_count == 1 else f"{self.data_count}+{self.parity_count}"
         return f"{shape} on {self.device_class}" if self.device_class else shape
 

@@ -125,7 +125,8 @@ def _sentences(granted: Iterable[_Granted]) -> list[str]:
     grantees: dict[str, list[str]] = {}
     for who in sorted(verbs, key=lambda who: (who != _ANYONE, who != _USERS, who)):
         rights = ", and ".join(f"{_joined(words)} {target}" for target, words in verbs[who].items())
-        grantees.setdefault(rights + ", without signing in" * (who == _ANYONE), []).append(who)
+        label = f"{rights}, without signing in" if who == _ANYONE else rights
+        grantees.setdefault(label, []).append(who)
     sentences = [f"{_joined(_first(whos))} can {rights}." for rights, whos in grantees.items()]
     return [sentence[0].upper() + sentence[1:] for sentence in sentences]
 

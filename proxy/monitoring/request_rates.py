@@ -54,7 +54,7 @@ class RequestRates:
 def _totals(snapshot: Mapping[str, Any]) -> tuple[float, ...]:
     """Return a snapshot's time and counts, without health checks and scrapes."""
     rows = [
-        (count, count * (status >= 500), received, sent)
+        (count, count if status >= 500 else 0, received, sent)
         for dialect, _, status, count, received, sent, *_ in snapshot["series"]
         if dialect != "own"
     ]

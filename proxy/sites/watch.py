@@ -26,6 +26,7 @@ from proxy.store.model import StoreError
 from proxy.store.names import RESERVED_ACCOUNT, project_of
 from proxy.store.sites.changes import queue_of
 from proxy.store.store import ObjectStore
+from ringstead_common.counts import count_text
 
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
@@ -139,7 +140,7 @@ def source_name(status: LinkStatus) -> str:
 def trouble_text(status: LinkStatus) -> str:
     """What is wrong with a blocked or failing link, as a clause without the reason."""
     count = status.failed_count
-    trouble = "is blocked" if status.state == "blocked" else f"fails for {count:,} key{'s' * (count != 1)}"
+    trouble = "is blocked" if status.state == "blocked" else f"fails for {count_text(count, 'key')}"
     return f"replication of {source_name(status)} to {status.link.target} {trouble}"
 
 

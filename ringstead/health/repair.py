@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.counts import count_text
 
 STALLED_S: Final = 20.0
 """A round that has lasted this long has work even if it copies nothing. Shorter ones may only see writes in flight."""
@@ -60,14 +61,22 @@ class RepairProgress:
     @property
     def text(self) -> str:
         """Such as `80.0 MiB/s, 1.2 GiB of fragments left, about 15 s`."""
-        left = [f"{size_text(self.fragment_bytes)} of fragments"] * bool(self.fragment_bytes)
-        left += [f"{self.partitions:,} partition{'s' * (self.partitions != 1)}"] * bool(self.partitions)
-        parts = [f"{size_text(round(self.bytes_per_s))}/s"] * bool(self.bytes_per_s) + [f"{' and '.join(left)} left"]
+        left = []
+        if self.fragment_bytes:
+            left.append(f"{size_text(self.fragment_bytes)} of fragments")
+        if self.partitions:
+            left.append(count_text(self.partitions, "partition"))
+        parts = [f"{size_text(round(self.bytes_per_s))}/s"] if self.bytes_per_s else []
+        parts.append(f"{' and '.join(left)} left")
         if self.left_s is not None:
             parts.append(f"{'about' if self.complete else 'at least'} {age_text(max(1.0, self.left_s))}")
-        notes = ["a daemon is paused (`ringstead daemon list`)"] * self.paused
-        notes += [f"clients leave it {self.time_share:.0%} of the time"] * (self.time_share < 1 and not self.paused)
-        notes += ["not all nodes have reported"] * (not self.complete)
+        notes = []
+        if self.paused:
+            notes.append("a daemon is paused (`ringstead daemon list`)")
+        elif self.time_share < 1:
+            notes.append(f"clients leave it {self.time_share:.0%} of the time")
+        if not self.complete:
+            notes.append("not all nodes have reported")
         return "; ".join([", ".join(parts), *notes])
 
 

@@ -53,7 +53,7 @@ class DeviceChanges:
     def set_class(self, name: str, device_class: str, *, bodies_only: bool) -> None:
         """An empty class is none."""
         self._change(
-            f"set_class {name} {device_class or 'none'}{' --bodies-only' * bodies_only}",
+            f"set_class {name} {device_class or 'none'}{' --bodies-only' if bodies_only else ''}",
             lambda topology: [
                 with_class(one, device_class, bodies_only=bodies_only) if one.name == name else one
                 for one in _disks(topology, name)

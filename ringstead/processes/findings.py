@@ -115,7 +115,9 @@ def with_findings(verdict: HealthVerdict, findings: Sequence[Finding]) -> tuple[
         return replace(
             verdict, level=worst.level, text=f"{verdict.text}, but {worst.text}", remedy=worst.remedy
         ), others
-    before = [str(verdict)] * (verdict.level != Level.WELL) + [verdict.detail] * bool(verdict.detail)
+    before = [] if verdict.level == Level.WELL else [str(verdict)]
+    if verdict.detail:
+        before.append(verdict.detail)
     return replace(verdict, level=worst.level, text=worst.text, remedy=worst.remedy, detail="; ".join(before)), others
 
 

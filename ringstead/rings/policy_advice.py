@@ -117,8 +117,10 @@ def policy_warnings(table: PolicyTable, before: Ring, after: Ring, *, measured: 
 
     `measured`: the plan knows the sizes of the fragments.
     """
-    moving = ["this plan counts only replicas; fragments of storage policies may move as well"]
-    return moving * (not measured and moves_fragments(table, before, after)) + [
+    warnings = []
+    if not measured and moves_fragments(table, before, after):
+        warnings.append("this plan counts only replicas; fragments of storage policies may move as well")
+    return warnings + [
         f"after this change the storage policy {policy.name} ({policy.layout}) {problem}; add devices, or first move "
         "its objects to another policy with `ringstead bucket convert`"
         for policy in (*table.policies, *table.deleted)

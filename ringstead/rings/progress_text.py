@@ -17,7 +17,9 @@ BALANCING: Final = "This change balances the placement groups, so that fragments
 
 def progress_lines(found: Progress) -> str:
     """`progress_text`, and a line for each thing that the move waits for."""
-    paused = ["the move is paused; `ringstead rebalance resume` continues it"] * (found.paused and found.under_way)
+    paused = (
+        ["the move is paused; `ringstead rebalance resume` continues it"] if found.paused and found.under_way else []
+    )
     return "\n".join([progress_text(found), *paused, *found.waits])
 
 
@@ -44,5 +46,6 @@ def progress_text(found: Progress) -> str:
     line += f", about {age_text(left_s)}" if left_s is not None else ""
     if found.groups_left:
         line += f"; fragments of {found.groups_left:,} of {found.groups:,} placement groups still have to move"
-        line += ", and the rebuilder here is paused" * found.rebuilder_paused
+        if found.rebuilder_paused:
+            line += ", and the rebuilder here is paused"
     return line

@@ -110,11 +110,11 @@ class VirtualHardware:
         """What differs from plain hardware, for people."""
         model = f" ({self.scsi_model})" if self.bus == "scsi" and self.scsi_model else ""
         parts = (
-            "Windows" * self.is_windows,
+            "Windows" if self.is_windows else "",
             self.disk_bus and f"{self.disk_bus} disks{model}",
             self.nic_model and f"{self.nic_model} NICs",
-            "TPM 2.0" * self.has_tpm,
-            "no multiqueue" * (self.multiqueue is False),
+            "TPM 2.0" if self.has_tpm else "",
+            "no multiqueue" if self.multiqueue is False else "",
             {"common": "the common CPU", "host": "its host's CPU"}.get(self.cpu_mode, ""),
         )
         return ", ".join(filter(None, parts))

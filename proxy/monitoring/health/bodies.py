@@ -192,13 +192,14 @@ class LayoutHealth:
     def text(self) -> str:
         """The state in a clause or two."""
         width, unit = self.layout.width, unit_of(self.layout)
-        said = ["some objects are lost"] * self.lost
+        said = ["some objects are lost"] if self.lost else []
         if not self.readable:
             said.append(
                 f"some objects can't be read: {self.fragments} of {width} {unit}, {self.layout.data_count} needed"
             )
         elif self.degraded:
-            said.append(f"some objects have {self.fragments} of {width} {unit}" + ", none to spare" * (self.spare == 0))
+            spare = ", none to spare" if self.spare == 0 else ""
+            said.append(f"some objects have {self.fragments} of {width} {unit}{spare}")
         elif not self.compared:
             said.append(f"its {unit} could not be compared in time")
         elif self.counted_degraded and self.fragments is not None and not self.lost:
@@ -209,7 +210,9 @@ class LayoutHealth:
             )
         elif not self.lost:
             said.append("no large objects" if self.fragments is None else f"every object has all its {unit}")
-        return "; ".join(said + ["new large objects are stored replicated"] * self.diverted)
+        if self.diverted:
+            said.append("new large objects are stored replicated")
+        return "; ".join(said)
 
     def as_json(self) -> dict[str, object]:
         return {

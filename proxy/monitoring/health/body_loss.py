@@ -25,7 +25,7 @@ def removal_warnings(census: Census, before: Ring, after: Ring) -> list[str]:
         f"some objects of {layout} have too few {unit_of(layout)} on the other disks, and are lost if the removed ones are"
         for layout in destroyed(census, removed)
     ]
-    return said + [UNKNOWN] * bool(removed and not census.finished)
+    return [*said, UNKNOWN] if removed and not census.finished else said
 
 
 def loss_texts(census: Census, ring: Ring, states: Mapping[int, DeviceState], lost: Collection[int]) -> list[str]:
@@ -37,7 +37,7 @@ def loss_texts(census: Census, ring: Ring, states: Mapping[int, DeviceState], lo
         f"{one.title}: {'; '.join(_fate(one, survivors, gone=one.layout in gone))}"
         for one in layout_health(census, ring, rest)
     ]
-    return said + [UNKNOWN] * (not census.finished)
+    return said if census.finished else [*said, UNKNOWN]
 
 
 def _fate(health: LayoutHealth, survivors: Groups, *, gone: bool) -> list[str]:
@@ -56,7 +56,8 @@ def _fate(health: LayoutHealth, survivors: Groups, *, gone: bool) -> list[str]:
     elif health.fragments < layout.data_count:
         said = [f"objects stay readable only from the files of devices whose processes are down; {left} answer"]
     else:
-        said = [f"objects stay readable, with at least {left}" + " and none to spare" * (health.spare == 0)]
+        spare = " and none to spare" if health.spare == 0 else ""
+        said = [f"objects stay readable, with at least {left}{spare}"]
     if health.diverted:
         said.append("new large objects would be stored replicated")
     home = survivors.home(layout.groups[0])

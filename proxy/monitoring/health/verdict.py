@@ -129,7 +129,7 @@ def judge(
     else:
         reason = case.reason(unsettled if len(rings) == 1 else 0, problem)
         level = Level.ATTENTION if reason else Level.WELL
-        coded = " or all its fragments" * any(one.fragments is not None for one in layouts)
+        coded = " or all its fragments" if any(one.fragments is not None for one in layouts) else ""
         text = f"all data has {_copies(service)}{coded}" + (f", but {reason}" if reason else "")
     readable = not (service.silent or service.unsure or service.lost) and all(one.readable for one in layouts)
     room = room_of(rings[0], states)
@@ -216,7 +216,11 @@ class _Case:
             return "reads and writes fail"
         if not unread and (titles := self._unreadable()):
             others = ("writes fail", "some writes fail")[service.unwritable < parts]
-            also = f", {others}" if service.unwritable else ", some other requests fail" * bool(service.undecided)
+            also = ""
+            if service.unwritable:
+                also = f", {others}"
+            elif service.undecided:
+                also = ", some other requests fail"
             return f"objects of {listed(titles, 'and')} can't be read{also}"
         if service.unwritable == parts:
             return "writes fail" + (f", and {_share(unread, parts)} of the data can't be read" if unread else "")
@@ -299,7 +303,7 @@ class _Case:
             if self.tables.service(self.states, without=ids).worse_than(self.service)
             or self.census.unreadable(self.states, without=ids)
         ]
-        counts = [f"{copies} of {wanted} copies"] * bool((self.service.copies < self.service.wanted).any())
+        counts = [f"{copies} of {wanted} copies"] if (self.service.copies < self.service.wanted).any() else []
         if worst := min((one for one in self.layouts if one.degraded), key=lambda one: one.spare or 0, default=None):
             counts.append(f"{worst.fragments} of {worst.layout.width} {unit_of(worst.layout)} in {worst.title}")
         why = f"do not stop {listed(needed, 'or')}" if needed else self._causes()

@@ -106,7 +106,8 @@ class TargetState(NamedTuple):
 def pack_state(state: TargetState) -> bytes:
     """The answer to a probe."""
     bucket = f"{state.id} {state.versioning or '-'} {state.lockable:d}"
-    return f"{bucket} {quote(state.account)} {state.accepts_key:d}{f' {BATCH}' * state.takes_batches}".encode()
+    batches = f" {BATCH}" if state.takes_batches else ""
+    return f"{bucket} {quote(state.account)} {state.accepts_key:d}{batches}".encode()
 
 
 def unpack_state(text: str) -> TargetState | None:

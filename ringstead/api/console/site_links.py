@@ -101,8 +101,11 @@ def _rule_facts(rules: Sequence[Rule]) -> dict[str, Cell]:
     if len(rules) > 1:
         return {"Rules": f"{len(rules)}; change or pause them with an S3 client"}
     (rule,) = rules
-    filters = [f"{rule.prefix}*"] * bool(rule.prefix) + [f"{key} = {value}" for key, value in rule.tags]
-    exceptions = ["new objects only"] * bool(rule.since) + ["none with SSE-KMS"] * (not rule.kms_objects)
+    filters = [f"{rule.prefix}*"] if rule.prefix else []
+    filters += [f"{key} = {value}" for key, value in rule.tags]
+    exceptions = ["new objects only"] if rule.since else []
+    if not rule.kms_objects:
+        exceptions.append("none with SSE-KMS")
     facts: dict[str, Cell] = {
         "Objects": (*map(Code, filters), *map(Badge, exceptions)) or "All",
         "Deletions that follow": DELETIONS[deletions_of(rule)],

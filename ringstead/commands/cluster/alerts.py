@@ -170,7 +170,8 @@ def show(ended_too: bool, data: Path, config: Path | None, as_json: bool) -> Non
         click.echo(json.dumps(lines))
         return
     if lines:
-        columns = ["severity", "started", *["ended"] * ended_too, "id", "text"]
+        times = ["started", "ended"] if ended_too else ["started"]
+        columns = ["severity", *times, "id", "text"]
         print_table(columns, [[one_line(line[name] or "") for name in columns] for line in lines], left=columns)
     click.echo(f"alerts {status_text(report)}")
     for finding in report.findings:
@@ -449,7 +450,7 @@ def _mute_end_s(text: str, now_s: float) -> float:
 
 
 def _settings_text(settings: AlertSettings, muted_until_s: float | None) -> str:
-    named = f", as [{settings.cluster_name}]" * bool(settings.cluster_name)
+    named = f", as [{settings.cluster_name}]" if settings.cluster_name else ""
     return f"alerts are sent after {settings.delay_s:g} s{named}{_muted_text(muted_until_s)}"
 
 

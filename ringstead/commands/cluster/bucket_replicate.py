@@ -221,9 +221,11 @@ def status_fields(status: LinkStatus, now_us: int) -> dict[str, Any]:
 def rules_text(link: Link) -> str:
     """`logs/*, no deletions, 50 MB/s`."""
     rule = link.rules[0]
-    words = [f"{rule.prefix}*"] * bool(rule.prefix) + [f"{key}={value}" for key, value in rule.tags]
+    words = [f"{rule.prefix}*"] if rule.prefix else []
+    words += [f"{key}={value}" for key, value in rule.tags]
     words.append("all deletions" if rule.deletions else "delete markers" if rule.delete_markers else "no deletions")
-    words += [f"as {rule.storage_class}"] * bool(rule.storage_class)
+    if rule.storage_class:
+        words.append(f"as {rule.storage_class}")
     if len(link.rules) > 1:
         words = [count_text(len(link.rules), "rule")]
     if link.bytes_per_s:

@@ -283,7 +283,9 @@ def _say_plan(home: RingHome, step: NextStep, planned: MovePreview, rates: tuple
     if planned.copies_data:
         replicas = f"{count_text(planned.replicas, 'replica')} of {count_text(planned.partitions, 'partition')}"
         fragments = f"{size_text(planned.fragment_bytes)} of fragments"
-        what = [replicas] * bool(planned.replicas) + [fragments] * bool(planned.fragment_bytes)
+        what = [replicas] if planned.replicas else []
+        if planned.fragment_bytes:
+            what.append(fragments)
         click.echo(
             f"{' and '.join(what)} move: "
             f"{size_text(planned.size_bytes)}, about {age_text(planned.duration_s(*rates))} at {size_text(rates[0])}/s "

@@ -279,12 +279,12 @@ def _print(found: ClusterStatus) -> None:
     elif found.rebalance.under_way:
         console.print(f"rebalance  {progress_text(found.rebalance)} (`ringstead rebalance`)")
     if found.repair:
-        say(f"repair     {found.repair.text}", "yellow" * found.repair.paused)
+        say(f"repair     {found.repair.text}", "yellow" if found.repair.paused else "")
     for line, style in link_lines(found.replication, found.now_us) if found.replication else ():
         say(line, style)
     has_several_nodes = len({device.node for device in found.devices}) > 1
     if found.alerts and (found.alerts.targets or found.alerts.heartbeats or has_several_nodes):
-        say(f"alerts     {status_text(found.alerts)}", "yellow" * bool(found.alerts.muted_until_s))
+        say(f"alerts     {status_text(found.alerts)}", "yellow" if found.alerts.muted_until_s else "")
     if backups := found.control_backups:
         say(f"backups    control data: {backups.text}", "yellow" if backups.problems else "")
     if found.daemons:
@@ -298,11 +298,11 @@ def _print(found: ClusterStatus) -> None:
     if found.jobs:
         states = Counter(job["state"] for job in found.jobs)
         counts = ", ".join(f"{count} {state}" for state, count in states.most_common())
-        say(f"jobs       {counts}", "yellow" * (states.keys() != {"ok"}))
+        say(f"jobs       {counts}", "yellow" if states.keys() != {"ok"} else "")
     if found.cloud and found.cloud.text:
         say(f"servers    {found.cloud.text}")
     if found.ring_disks:
-        say(f"ring disks {found.ring_disks.text}", "yellow" * bool(found.ring_disks.troubles))
+        say(f"ring disks {found.ring_disks.text}", "yellow" if found.ring_disks.troubles else "")
         if found.ring_disks.checksums_text:
             say(f"           {found.ring_disks.checksums_text}")
     for pool, reason in found.controller.get("mark_refusals", {}).items():
@@ -318,16 +318,22 @@ def _policy_lines(found: ClusterStatus) -> list[tuple[str, str]]:
     lines = []
     for one in found.verdict.layouts:
         room = f"; room for {_amount(one.room)}" if one.room and not found.devices_failing else ""
-        style = "red" if one.lost or not one.readable else "yellow" * (one.degraded or one.diverted)
+        if one.lost or not one.readable:
+            style = "red"
+        else:
+            style = "yellow" if one.degraded or one.diverted else ""
         lines.append((f"{one.title}: {one.text}{room}", style))
     counts = BodyCounts.total([found.bodies])
-    return lines + [
-        (counts.text, "red" if counts.unreadable or counts.lost_bodies else "yellow" * bool(counts.degraded))
-    ] * any(counts)
+    if counts.unreadable or counts.lost_bodies:
+        lines.append((counts.text, "red"))
+    elif any(counts):
+        lines.append((counts.text, "yellow" if counts.degraded else ""))
+    return lines
 
 
 def _amount(room: Room) -> str:
-    return f"{'at least ' * room.at_least}{size_text(room.size_bytes)}"
+    size = size_text(room.size_bytes)
+    return f"at least {size}" if room.at_least else size
 
 
 def _marks_line(pool: str, reason: str) -> str:
@@ -345,7 +351,7 @@ def _clocks_line(clocks: ClockReport) -> str:
     wrong = wrong_clocks(clocks)
     right_s = [offset_s for machine, offset_s in clocks.offsets_s.items() if machine not in wrong]
     spread_s = max(right_s, default=0.0) - min(right_s, default=0.0)
-    agreeing = [f"{len(right_s)} of {clocks.machine_count} agree within {spread_s:.3f} s"] * (len(right_s) > 1)
+    agreeing = [f"{len(right_s)} of {clocks.machine_count} agree within {spread_s:.3f} s"] if len(right_s) > 1 else []
     shown = wrong if agreeing else clocks.offsets_s
     return "clocks     " + ", ".join([*agreeing, *(f"{name} {offset_s:+.1f} s" for name, offset_s in shown.items())])
 
@@ -354,7 +360,8 @@ def _room_text(found: ClusterStatus) -> str:
     room = found.verdict.room
     if room is None or found.devices_failing:
         return ""
-    return f", room for {_amount(room)} more {'replicated ' * bool(found.verdict.layouts)}data"
+    data = "replicated data" if found.verdict.layouts else "data"
+    return f", room for {_amount(room)} more {data}"
 
 
 def _forecast_line(forecast: Forecast) -> str:

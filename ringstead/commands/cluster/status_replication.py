@@ -36,7 +36,7 @@ def link_lines(report: LinkReport, now_us: int) -> list[tuple[str, str]]:
     behind = [one for one in report.statuses if one.state != "in sync"]
     totals = _waiting_text(report.backlog, report.failed_count, report.oldest_s(now_us))
     unread = "" if report.complete else "; other targets could not be read in time"
-    lines = [(f"remotes    {count_text(len(report.statuses), 'target')}, {totals}{unread}", "yellow" * bool(unread))]
+    lines = [(f"remotes    {count_text(len(report.statuses), 'target')}, {totals}{unread}", "yellow" if unread else "")]
     lines += [_link_line(one, now_us) for one in behind[:LINKS_SHOWN]]
     if more := behind[LINKS_SHOWN:]:
         lines.append((f"{_INDENT}and {len(more):,} more (`ringstead bucket replicate`)", ""))
@@ -48,7 +48,9 @@ def _link_line(status: LinkStatus, now_us: int) -> tuple[str, str]:
     if status.link.enabled:
         text += f", {_waiting_text(status.backlog, status.failed_count, status.oldest_s(now_us))}"
         reason = status.progress.problem or next((failure.reason for _, failure in status.failures), "")
-    return _INDENT + printable((f"{text} ({reason})" if reason else text).encode()), "yellow" * bool(reason)
+    if not reason:
+        return _INDENT + printable(text.encode()), ""
+    return _INDENT + printable(f"{text} ({reason})".encode()), "yellow"
 
 
 def _waiting_text(backlog: int, failed_count: int, oldest_s: float) -> str:

@@ -223,7 +223,7 @@ def _print_plan(layouts: list[dict[str, Any]]) -> None:
     columns = ["LAYOUT", "OVERHEAD", "USABLE", "DEVICES", "NODES", "ZONES", "DEVICE DOWN", "ZONE DOWN"]
     rows = [
         [
-            one["layout"] + " (built-in)" * one["built_in"],
+            one["layout"] + (" (built-in)" if one["built_in"] else ""),
             f"{one['overhead']:.2f}x",
             _usable_text(one),
             *one["survives"].values(),
@@ -312,7 +312,11 @@ def _writes_text(one: dict[str, Any], down: str) -> str:
 
 
 def _notes(one: dict[str, Any]) -> list[str]:
-    notes = ["built-in" * one["built_in"], "for new buckets" * one["default"], "not zone-safe" * (not one["zone_safe"])]
+    notes = [
+        "built-in" if one["built_in"] else "",
+        "for new buckets" if one["default"] else "",
+        "" if one["zone_safe"] else "not zone-safe",
+    ]
     return list(filter(None, [*notes, one["problem"]]))
 
 

@@ -201,7 +201,7 @@ def replace(name: str, keep_disks: bool, as_json: bool) -> None:
     command = _join_command(made, dead.place.zone_name, node if found.host_state(dead) else None, controller=controller)
     if keep_disks:
         at = dead.place
-        address = at.address + f" --node-port {at.port}" * (at.port != _NODE_PORT)
+        address = at.address if at.port == _NODE_PORT else f"{at.address} --node-port {at.port}"
         click.echo(f"On the new system of {dead}, with its data disks mounted, within an hour:\n")
         click.echo(command.replace("ADDRESS", address))
     else:
@@ -278,7 +278,8 @@ def _say_disks(node: Node, empty: Sequence[Path]) -> None:
         else:
             click.echo(f"The disk {name} is missing, and stays down; `ringstead node replace-disk` replaces it.")
     if empty:
-        click.echo(f"Its {'new ' * bool(old)}disks hold nothing yet. When all new machines have joined, {_APPLY}")
+        whose = "Its new disks" if old else "Its disks"
+        click.echo(f"{whose} hold nothing yet. When all new machines have joined, {_APPLY}")
 
 
 def _say_classes(member: Member) -> None:
@@ -308,7 +309,10 @@ def _join_command(
     options = ""
     if like is not None and like.settings.config.run_compute:
         options = " --compute" + "".join(f" --bridge {name}" for name in like.compute().bridges)
-    options += " --controller" * controller + " --no-start" * no_start
+    if controller:
+        options += " --controller"
+    if no_start:
+        options += " --no-start"
     return f"  ringstead node join {token.text()} --address ADDRESS --zone {zone}{options} DISK..."
 
 

@@ -35,6 +35,7 @@ from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.health.loss import may_stop
 from ringstead.node.controllers.roles import ControllerState, ask_controller, list_controllers
 from ringstead.node.maintenance import CONFIRM_S, POLL_S, Permission
+from ringstead_common.waiting import pause
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
 from scheduler.requests.tasks import WaitForTask
@@ -212,17 +213,21 @@ class _Maintenance:
                 raise RingsteadError("; ".join(self._ask(CheckMaintenance)) or task["error"])
             if task["state"] == "open":
                 return f"servers are moving away{_names(host['running'])}"
-            return f"routers and load balancers are moving away ({host['router_count']})" * bool(host["router_count"])
+            return (
+                f"routers and load balancers are moving away ({host['router_count']})" if host["router_count"] else ""
+            )
 
         if self._is_host:
             self.wait(why_not)
 
     def why_not_stop(self) -> str:
         """A yes counts only if it is repeated; see `ringstead.node.maintenance`."""
+        ignored = ["controller"] if self._force else []
         for pause_s in (CONFIRM_S, 0.0):
-            if not (answer := self._may_stop(self._listed(), *["controller"] * self._force)).may_stop:
+            answer = self._may_stop(self._listed(), *ignored)
+            if not answer.may_stop:
                 return answer.reason
-            threading.Event().wait(pause_s)
+            pause(pause_s)
         return ""
 
     def _listed(self) -> frozenset[int]:

@@ -83,7 +83,9 @@ def plan(
     elif moves_replicas or not fragment_bytes:
         _print_plan(made, traffic, data, rate, show_all)
     if fragment_bytes and not operator.as_json:
-        click.echo(f"{decimal_size_text(fragment_bytes)} of the stored fragments would move{' too' * moves_replicas}.")
+        click.echo(
+            f"{decimal_size_text(fragment_bytes)} of the stored fragments would move{' too' if moves_replicas else ''}."
+        )
     finish(EXIT_DONE if moves_replicas or fragment_bytes else EXIT_WARNING)
 
 

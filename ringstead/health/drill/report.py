@@ -103,7 +103,10 @@ class Rehearsal:
         if not requests.failed_count and requests.gap_s < NOTICED_S:
             return "answered throughout", True
         needed_zone = bool(requests.failed_count) and requests.gap[0] < self.cut_s <= requests.gap[1]
-        return f"no answer for {requests.gap_s:.0f} s{', until the zone was back' * needed_zone}", not needed_zone
+        return (
+            f"no answer for {requests.gap_s:.0f} s{', until the zone was back' if needed_zone else ''}",
+            not needed_zone,
+        )
 
     def _of_workloads(
         self, title: str, workloads: Mapping[str, Workload], verb: str
@@ -114,7 +117,7 @@ class Rehearsal:
                 yield title, f"{each.name} is still down", False
             else:
                 how = "ran again on" if each.host == each.first_host else verb
-                late = ", only once the zone was back" * (each.back_s > self.cut_s)
+                late = ", only once the zone was back" if each.back_s > self.cut_s else ""
                 yield title, f"{each.name} {how} {each.host} after {each.back_s:.0f} s{late}", not late
         if count := len(workloads) - len(hit):
             yield title, f"{count:,} kept running", True

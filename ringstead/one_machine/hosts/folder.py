@@ -118,7 +118,9 @@ def make_folder(folder: HostsFolder) -> None:
     (folder.switch if is_root else folder.session).mkdir(exist_ok=True)
     if not is_root and not (folder.session / "name").exists():
         write_private(folder.session / "name", os.urandom(16).hex() + "\n")
-    storages = [folder.host(number) / "compute" for number in folder.numbers] + [folder.shared] * is_root
+    storages = [folder.host(number) / "compute" for number in folder.numbers]
+    if is_root:
+        storages.append(folder.shared)
     for path in storages:
         if not path.exists():
             path.mkdir(parents=True)

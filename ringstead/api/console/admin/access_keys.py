@@ -67,7 +67,9 @@ def _limits_text(limits: KeyLimits | None) -> str:
     if limits is None:
         return "none"
     places = [*limits.buckets, *(prefix + b"*" for prefix in limits.prefixes)]
-    return ", ".join(["read only"] * limits.read_only + [place.decode(errors="replace") for place in places])
+    words = ["read only"] if limits.read_only else []
+    words += [place.decode(errors="replace") for place in places]
+    return ", ".join(words)
 
 
 def new_key_blocks(visit: Visit, access_key: str, secret: str) -> list[Block]:

@@ -36,7 +36,7 @@ class ClientSettings:
         ]
 
     def _aws(self) -> list[str]:
-        trust = [f'export AWS_CA_BUNDLE="$PWD/{CA_FILE}"'] * self.private_ca
+        trust = [f'export AWS_CA_BUNDLE="$PWD/{CA_FILE}"'] if self.private_ca else []
         return [
             *self._exports(AWS_ENDPOINT_URL=self.endpoint),
             *trust,

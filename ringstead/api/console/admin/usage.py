@@ -76,15 +76,13 @@ async def usage(visit: Visit) -> Page:
         empty="There were none.",
         name="server-",
     )
-    buttons = [
-        Button("/usage", {"month": _month(month.start_s - 1)}, "Previous month"),
-        *[Button("/usage", {"month": _month(month.end_s)}, "Next month")] * ended,
-        Button("/usage/export", {"month": _month(month.start_s)}),
-    ]
+    buttons = [Button("/usage", {"month": _month(month.start_s - 1)}, "Previous month")]
+    if ended:
+        buttons.append(Button("/usage", {"month": _month(month.end_s)}, "Next month"))
+    buttons.append(Button("/usage/export", {"month": _month(month.start_s)}))
     subtitle = f"{_month(month.start_s, '%B %Y')}{'' if ended else ' so far'}, in UTC."
-    return Page(
-        "Usage", [objects, *[servers] * bool(visit.backend.cloud)], subtitle=subtitle, buttons=buttons, live=not ended
-    )
+    tables = [objects, servers] if visit.backend.cloud else [objects]
+    return Page("Usage", tables, subtitle=subtitle, buttons=buttons, live=not ended)
 
 
 @routes.page("/usage/export", "Export CSV", _READER)
@@ -94,6 +92,7 @@ async def export(visit: Visit) -> Response:
     writer.writerow(field.name for field in fields(ProjectUsage))
     for line in await _report(visit, month):
         is_formula = line.project.lstrip().startswith(("=", "+", "-", "@"))
-        writer.writerow(["'" * is_formula + line.project, *astuple(line)[1:]])
+        project = f"'{line.project}" if is_formula else line.project
+        writer.writerow([project, *astuple(line)[1:]])
     headers = {"Content-Disposition": f'attachment; filename="usage-{_month(month.start_s)}.csv"'}
     return Response(text.getvalue(), 200, headers, "text/csv")

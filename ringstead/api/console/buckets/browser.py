@@ -48,6 +48,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.rings.policy_advice import known_policies
+from ringstead_common.counts import count_text
 from storage_node.timestamp import microseconds
 
 routes = Routes()
@@ -98,8 +99,9 @@ async def buckets(visit: Visit) -> Page:
         *account.button(Action.CREATE_BUCKET, "/buckets/create", primary=True),
         Button("/buckets/open"),
         Button("/buckets/targets"),
-        *[switch] * visit.admin,
     ]
+    if visit.admin:
+        buttons.append(switch)
     return Page("Buckets", [table], subtitle=f"S3 endpoint: {visit.backend.store_url(visit.request)}", buttons=buttons)
 
 
@@ -376,7 +378,8 @@ async def _delete_round(visit: Visit, prefix: str, *, versions: bool) -> Done:
 
     await for_each([list(same) for _, same in groupby(entries, attrgetter("key"))], delete_key, DELETIONS_AT_ONCE)
     count = visit.integer("count", 0) + len(entries) - len(failures)
-    message = f"Deleted {count:,} {'version' if versions else 'object'}{'s' * (count != 1)} in {prefix or s3.name}"
+    noun = "version" if versions else "object"
+    message = f"Deleted {count_text(count, noun)} in {prefix or s3.name}"
     if failures:
         entry, error = failures[0]
         raise Refused(f"{message}, then stopped at {entry.key}: {error.message}", error.status)

@@ -142,7 +142,10 @@ class Bucket:
 
     def crumbs(self, key: str = "") -> list[Link]:
         """The way to the bucket, or to a folder or object in it."""
-        links, prefix = [Link("Buckets", "/buckets"), *[Link(self.name, "/buckets/browse", self.query)] * bool(key)], ""
+        links = [Link("Buckets", "/buckets")]
+        if key:
+            links.append(Link(self.name, "/buckets/browse", self.query))
+        prefix = ""
         for folder in key.removesuffix("/").split("/")[:-1]:
             prefix += f"{folder}/"
             links.append(Link(folder or "/", "/buckets/browse", {**self.query, "key": prefix}))

@@ -79,7 +79,7 @@ def offers(bucket: Bucket, entry: ListingEntry, path: str) -> bool:
 
 
 def query_of(bucket: Bucket, entry: ListingEntry) -> dict[str, str]:
-    return {**bucket.query, "key": entry.key, "version": entry.version, "folder": "1" * (entry.kind == "folder")}
+    return {**bucket.query, "key": entry.key, "version": entry.version, "folder": "1" if entry.kind == "folder" else ""}
 
 
 def version_badge(entry: ListingEntry) -> Cell:

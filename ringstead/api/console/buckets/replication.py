@@ -52,7 +52,7 @@ async def show(visit: Visit) -> Page:
 
 
 def _buttons(bucket: Bucket, link: Link, may_use_remote: bool) -> list[Button]:
-    switch = ["pause" if link.enabled else "resume"] * (len(link.rules) == 1)
+    switch = ["pause" if link.enabled else "resume"] if len(link.rules) == 1 else []
     verbs = ["change", *switch, "stop"] if may_use_remote else ["stop"]
     return [Button(f"{PATH}/{verb}", {**bucket.query, "target": link.target}) for verb in verbs if bucket.may(_PUT)]
 

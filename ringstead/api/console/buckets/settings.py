@@ -49,8 +49,9 @@ async def set_versioning(s3: BucketClient, on: bool) -> None:
 
 def policy_text(visit: Visit, policy: StoragePolicy | None) -> str:
     layout = policy.layout if policy else ring_layout(visit.backend.cluster.ring)
-    warning = ", lost with a zone" * bool(policy and not policy.zone_safe)
-    return f"{name_of(policy)}: {'erasure coding ' * (layout.data_count > 1)}{layout}{warning}"
+    warning = ", lost with a zone" if policy and not policy.zone_safe else ""
+    scheme = "erasure coding " if layout.data_count > 1 else ""
+    return f"{name_of(policy)}: {scheme}{layout}{warning}"
 
 
 @routes.page("/buckets/settings", "Settings", SIGNED_IN)
@@ -161,7 +162,9 @@ async def _lock_form(visit: Visit) -> Form:
     fields = [
         Field("mode", "Retention of new versions", "select", value=lock.mode, choices=LOCK_MODES),
         Field("period", "Period", "number", value=str(lock.years or lock.days or 30)),
-        Field("unit", "Unit", "select", value="Years" * bool(lock.years), choices={"Days": "days", "Years": "years"}),
+        Field(
+            "unit", "Unit", "select", value="Years" if lock.years else "", choices={"Days": "days", "Years": "years"}
+        ),
     ]
     intro = "Object lock needs versioning. Once it is on, neither can be turned off."
     return Form(fields, intro, submit="Save" if bucket.settings.object_lock else "Turn on for good")

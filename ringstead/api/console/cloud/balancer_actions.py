@@ -16,6 +16,7 @@ from ringstead.api.console.frame.tables import natural
 from ringstead.api.console.frame.view import Done, Field, Form, Notice, Refused, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
+from ringstead_common.counts import count_text
 from scheduler.drivers.network_plan import ForwardedHeader
 from scheduler.errors import RequestError, ServiceError
 from scheduler.networks.balancers import wanted
@@ -104,10 +105,11 @@ def _new_members(visit: Visit) -> tuple[wanted.NewMember, ...]:
 async def _listener_fields(visit: Visit) -> list[Field]:
     found = [one.record for one in await visit.ask(ListCertificates(project_of(visit)))]
     certificates = {"": "None"} | {one.name: displayed(one) for one in found}
+    certificate = [select("certificate", "Certificate, for HTTPS", certificates)] if found else []
     return [
         select("protocol", "Protocol", _PROTOCOLS),
         Field("port", "Port", "number", value="80", required=True),
-        *[select("certificate", "Certificate, for HTTPS", certificates)] * bool(found),
+        *certificate,
         *await _member_fields(visit, "Empty means the same port, or 80 behind a certificate."),
         Field("check", "Send connections only to members that answer", "checkbox", value=True),
         Field("path", "Path of the health check", help="Such as /health. Empty checks only that the port is open."),
@@ -314,9 +316,10 @@ async def remove_pool(visit: Visit) -> Done:
 async def _check_form(visit: Visit) -> Form:
     present = (await _configuration(visit)).monitor_of(visit.exact("pool"))
     monitor = present or MonitorRecord(id="", balancer_id="", pool_id="", kind="")
+    switch = [] if monitor.enabled else [_enabled_field(monitor)]
     fields = [
         select("kind", "Check", _CHECKS, monitor.kind),
-        *[_enabled_field(monitor)] * (not monitor.enabled),
+        *switch,
         Field("path", "Path", value=monitor.path, help="For HTTP and HTTPS."),
         Field("domain", "Host header", value=monitor.domain, help="Such as shop.example. It implies HTTP/1.1."),
         Field("codes", "Good statuses", value=monitor.codes, help="Such as 200,204 or 200-399."),
@@ -368,7 +371,7 @@ async def add_members(visit: Visit) -> Done:
     if not (members := _new_members(visit)):
         raise Refused("Choose a server, or enter an address.", field="addresses")
     await visit.ask(balancers.AddMembers(*target(visit), members, visit.exact("pool")))
-    return Done(f"Added {len(members)} member{'s' * (len(members) != 1)}")
+    return Done(f"Added {count_text(len(members), 'member')}")
 
 
 async def _member_form(visit: Visit) -> Form:

@@ -14,6 +14,7 @@ from ringstead.api.console.frame.tables import natural
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Link, Notice, Page, Table
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from ringstead_common.counts import count_text
 from scheduler.answers.networks import BalancerDetails
 from scheduler.networks.balancers.configuration import Configuration, member_text
 from scheduler.networks.balancers.rules import HTTP_CHECKS
@@ -78,7 +79,7 @@ def listeners_text(balancer: BalancerDetails) -> str:
 def members_text(balancer: BalancerDetails, members: Sequence[MemberRecord]) -> str:
     """How many there are, and how many are up if any is checked."""
     states = [balancer.states[each.id] for each in members]
-    count = f"{len(states)} member{'s' * (len(states) != 1)}"
+    count = count_text(len(states), "member")
     is_checked = Operating.ONLINE in states or Operating.ERROR in states
     return f"{states.count(Operating.ONLINE)} of {count} up" if is_checked else count
 
@@ -126,7 +127,9 @@ async def all_balancers(visit: Visit) -> Page:
 async def show(visit: Visit) -> Page:
     balancer = await visit.ask(ShowBalancer(*things.shown(visit)))
     state = balancer_state(balancer)
-    notices = [Notice("It does not run as it is configured", state.tone, [balancer.problem])] * bool(balancer.problem)
+    notices = (
+        [Notice("It does not run as it is configured", state.tone, [balancer.problem])] if balancer.problem else []
+    )
     parts = [await _listeners(visit, balancer), _pools(balancer), await _members(visit, balancer)]
     return balancer_page(balancer, [*notices, await _facts(visit, balancer), *parts])
 
@@ -194,7 +197,9 @@ async def _listeners(visit: Visit, balancer: BalancerDetails) -> Block:
 def _check_text(monitor: MonitorRecord | None) -> str:
     if monitor is None or not monitor.enabled:
         return "None"
-    request = f" {monitor.method} {monitor.domain}{monitor.path} for {monitor.codes}" * (monitor.kind in HTTP_CHECKS)
+    request = (
+        f" {monitor.method} {monitor.domain}{monitor.path} for {monitor.codes}" if monitor.kind in HTTP_CHECKS else ""
+    )
     return f"{monitor.kind}{request}, every {monitor.delay_s} s"
 
 
@@ -237,12 +242,12 @@ async def _members(visit: Visit, balancer: BalancerDetails) -> Block:
             "State": lambda one: (_state(balancer, one, _MEMBER_STATES), *filter(None, [balancer.reasons.get(one.id)])),
             "Address": lambda one: Code(member_text(one)),
             "Pool": lambda one: pools[one.pool_id],
-            "Weight": lambda one: (one.weight, *[Badge("backup")] * one.backup),
+            "Weight": lambda one: (one.weight, *([Badge("backup")] if one.backup else [])),
         },
         title="Members",
         empty="No members, so connections lead nowhere.",
         key=lambda one: {**key, "member": one.id},
         actions=[f"{PATH}/member/edit", f"{PATH}/member/remove"],
-        buttons=[Button(f"{PATH}/member/add", key)] * bool(pools),
+        buttons=[Button(f"{PATH}/member/add", key)] if pools else [],
         name="member-",
     )

@@ -17,7 +17,7 @@ from ringstead.api.console.cloud.routers import router_state
 from ringstead.api.console.cloud.servers import server_state
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.tables import natural
-from ringstead.api.console.frame.view import Badge, Button, Code, Custom, Link, Page, Table
+from ringstead.api.console.frame.view import Badge, Block, Button, Code, Custom, Link, Page, Table
 from ringstead.api.console.frame.visit import Visit
 from scheduler.answers.networks import BalancerDetails, NetworkDetails, RouterDetails
 from scheduler.lifecycle.servers.summaries import ServerSummary
@@ -161,10 +161,8 @@ async def diagram(visit: Visit) -> Page:
     )
     drawing = Custom("network_diagram.html", {"picture": picture, "width": WIDTH})
     can_trace = things.has_libvirt(visit) and bool(servers)
-    return Page(
-        "Networks",
-        [drawing, table] if picture.height else [table],
-        buttons=[Button("/networks/create", primary=True), *[Button("/networks/trace")] * can_trace],
-        tabs=TABS,
-        styles=["diagram.css"],
-    )
+    buttons = [Button("/networks/create", primary=True)]
+    if can_trace:
+        buttons.append(Button("/networks/trace"))
+    blocks: list[Block] = [drawing, table] if picture.height else [table]
+    return Page("Networks", blocks, buttons=buttons, tabs=TABS, styles=["diagram.css"])

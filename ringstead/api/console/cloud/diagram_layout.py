@@ -106,8 +106,8 @@ def lay_out(externals: Sequence[Network], routers: Sequence[Router], networks: S
     """`externals` are the routers' outer networks. The networks of one router follow each other."""
     picture, step = Picture(), _SIDE_WIDTH + _SIDE_GAP
     routers = sorted(routers, key=lambda router: (not router.outside, router.outside, not router.inside))
-    routers_x = step * bool(externals)
-    networks_x = routers_x + step * bool(routers)
+    routers_x = step if externals else 0
+    networks_x = routers_x + step if routers else routers_x
     order = list(dict.fromkeys(key for router in routers for key in router.inside))
     frames: dict[str, Box] = {}
     for network in sorted(networks, key=lambda one: order.index(one.id) if one.id in order else len(order)):

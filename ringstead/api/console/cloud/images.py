@@ -70,7 +70,7 @@ async def images(visit: Visit) -> Page:
             ),
             "Format": lambda one: one.upload_format or one.format,
             "Disk": lambda one: Size(one.disk_bytes),
-            "Visibility": lambda one: one.visibility_name + ", protected" * one.protected,
+            "Visibility": lambda one: one.visibility_name + (", protected" if one.protected else ""),
             "Created": lambda one: Time(one.created_s),
         },
         empty="No images yet. Upload a distribution's cloud image or an ISO.",
@@ -99,7 +99,10 @@ async def images(visit: Visit) -> Page:
 
 def _option_fields(visit: Visit, firmware: str = "", public: bool = False) -> list[Field]:
     share = Field("public", "Every project can use it", "checkbox", value=public)
-    return [things.select("firmware", "Firmware", things.FIRMWARES, firmware), *[share] * (visit.admin or public)]
+    fields = [things.select("firmware", "Firmware", things.FIRMWARES, firmware)]
+    if visit.admin or public:
+        fields.append(share)
+    return fields
 
 
 def _with_options(visit: Visit, settings: ImageSettings) -> ImageSettings:

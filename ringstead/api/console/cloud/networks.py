@@ -99,7 +99,10 @@ async def all_networks(visit: Visit) -> Page:
 
 def _use(subnet: SubnetDetails) -> Cell:
     count = subnet.used_count + subnet.free_count
-    return Meter(subnet.used_count / max(1, count), f"{subnet.used_count:,}" + f" of {count:,}" * (count < _PLENTY))
+    text = f"{subnet.used_count:,}"
+    if count < _PLENTY:
+        text += f" of {count:,}"
+    return Meter(subnet.used_count / max(1, count), text)
 
 
 def _dhcp(subnet: SubnetDetails) -> Cell:
@@ -246,7 +249,10 @@ async def create(visit: Visit) -> Done:
 async def _edit_form(visit: Visit) -> Form:
     record = (await visit.ask(networks.ShowNetwork(*target(visit)))).record
     sharing, mtu = _sharing_fields(record.shared, record.external) * visit.admin, [_mtu_field(record.mtu)]
-    return Form([things.name_field(displayed(record)), *sharing, *mtu * bool(record.mtu)], submit="Save")
+    fields = [things.name_field(displayed(record)), *sharing]
+    if record.mtu:
+        fields += mtu
+    return Form(fields, submit="Save")
 
 
 @routes.action("/networks/edit", "Edit", cloud("network.update"), form=_edit_form)

@@ -39,7 +39,8 @@ def safety_cell(safety: DiskSafety | None) -> Cell:
 def safety_fact(safety: DiskSafety | None, *, named: bool = False) -> Cell:
     if safety is None:
         return ""
-    return Badge(ANSWERS[safety.survives_host], _TONES[safety.state]), f"{safety.name}: " * named + safety.text
+    text = f"{safety.name}: {safety.text}" if named else safety.text
+    return Badge(ANSWERS[safety.survives_host], _TONES[safety.state]), text
 
 
 def safety_notices(safety: DiskSafety | None) -> Iterator[Notice]:

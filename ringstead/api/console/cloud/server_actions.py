@@ -306,9 +306,10 @@ async def _clone_form(visit: Visit) -> Form:
         things.name_field(f"{(await _server(visit)).record.name[:50]}-clone"),
         select("zone", "Zone", await things.zone_choices(visit) | same),
         select("storage", "Storage", STORAGES | same),
-        *[volumes] * (not visit.text("snapshot", "")),
-        Field("start", "Start the clone", "checkbox"),
     ]
+    if not visit.text("snapshot", ""):
+        fields.append(volumes)
+    fields.append(Field("start", "Start the clone", "checkbox"))
     return Form(fields, "The clone is an independent copy, with new MAC and IP addresses.")
 
 

@@ -37,6 +37,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.counts import count_text
 from scheduler.answers.networks import QosPolicyDetails
 from scheduler.answers.servers import ServerDetails
 from scheduler.drivers.metrics import Load
@@ -128,7 +129,7 @@ async def servers(visit: Visit) -> Page:
         return None if silence_of(one.record, pools) else loads.get(one.record.id)
 
     def cpu(one: ServerSummary) -> Cell:
-        return cpu_cell(load(one), count := one.record.vcpus) or f"{count} vCPU{'s' * (count != 1)}"
+        return cpu_cell(load(one), one.record.vcpus) or count_text(one.record.vcpus, "vCPU")
 
     def memory(one: ServerSummary) -> Cell:
         return memory_cell(load(one), size_bytes := one.record.memory_mib << 20) or size_text(size_bytes)
@@ -214,6 +215,12 @@ async def show(visit: Visit) -> Page:
     server, _ = await visit.ask(ShowServer(*things.shown(visit)))
     record, status, key = server.record, server.status or ServerStatus(), key_of(server.record)
     filtered = any(nic.protection == Protection.SECURITY_GROUPS.value for nic in status.cards)
+    nic_buttons = []
+    if things.has_libvirt(visit) and any(nic.port_id for nic in status.cards):
+        nic_buttons.append(Button("/networks/trace", key))
+    if filtered:
+        nic_buttons.append(Button("/servers/security-groups", key))
+    nic_buttons.append(Button("/servers/card/add", key))
     nics = Table(
         status.cards,
         {
@@ -231,12 +238,7 @@ async def show(visit: Visit) -> Page:
         empty="No NICs.",
         key=lambda nic: {**key, "card": nic.mac},
         actions=["/servers/card/remove"],
-        buttons=[
-            *[Button("/networks/trace", key)]
-            * (things.has_libvirt(visit) and any(nic.port_id for nic in status.cards)),
-            *[Button("/servers/security-groups", key)] * filtered,
-            Button("/servers/card/add", key),
-        ],
+        buttons=nic_buttons,
         name="card-",
     )
     volumes = Table(

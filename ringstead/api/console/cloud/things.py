@@ -26,6 +26,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from ringstead_common.counts import count_text
 from scheduler.formats.public_names import zone_label
 from scheduler.managed_databases.datastores import is_database_image
 from scheduler.networks.operations.fabric import cluster_fabric
@@ -134,7 +135,10 @@ def list_buttons(visit: Visit, first: str, *others: str) -> list[Button]:
     switch = (
         Button(visit.path, {"all": "1"}, "All projects") if scope(visit) else Button(visit.path, {}, "This project")
     )
-    return [Button(first, primary=True), *map(Button, others), *[switch] * visit.admin]
+    buttons = [Button(first, primary=True), *map(Button, others)]
+    if visit.admin:
+        buttons.append(switch)
+    return buttons
 
 
 def project_column(visit: Visit) -> dict[str, Callable[[Any], Cell]]:
@@ -161,7 +165,7 @@ async def history(visit: Visit, record: Owned) -> Block:
     return Table(
         await visit.ask(ListHistory(record.id, record.project)),
         {
-            "Task": lambda one: task_text(one.task) + f": {one.about}" * bool(one.about),
+            "Task": lambda one: task_text(one.task) + (f": {one.about}" if one.about else ""),
             "State": lambda one: state_cell(one.task.state, one.task if one.task.state is TaskState.OPEN else None),
             "Started": lambda one: Time(one.task.created_s),
             "Error": lambda one: one.task.error,
@@ -212,17 +216,17 @@ def member_of(visit: Visit, name: str, kind: type[E]) -> E:
 
 def hardware(vcpus: int, memory_mib: int) -> str:
     """`2 vCPUs, 4 GiB`."""
-    return f"{vcpus} vCPU{'s' * (vcpus != 1)}, {size_text(memory_mib << 20)}"
+    return f"{count_text(vcpus, 'vCPU')}, {size_text(memory_mib << 20)}"
 
 
 async def flavor_choices(visit: Visit, *, with_disk: bool = True) -> Choices:
     """The flavors by name, the smallest first."""
     flavors = sorted(await visit.ask(ListFlavors()), key=lambda one: (one.memory_mib, one.vcpus))
-    return {
-        one.name: f"{one.name}: {hardware(one.vcpus, one.memory_mib)}"
-        + f", {size_text(one.disk_bytes)} disk" * with_disk
-        for one in flavors
-    }
+    choices = {}
+    for flavor in flavors:
+        disk = f", {size_text(flavor.disk_bytes)} disk" if with_disk else ""
+        choices[flavor.name] = f"{flavor.name}: {hardware(flavor.vcpus, flavor.memory_mib)}{disk}"
+    return choices
 
 
 async def image_choices(visit: Visit) -> Choices:

@@ -42,7 +42,8 @@ async def _result(visit: Visit, request: TraceConnection) -> list[Block]:
         title="Steps",
     )
     last = trace.steps[-1]
-    return [Notice(verdict, badge.tone, [f"{last.subject}: {last.text}"] * (trace.outcome != Outcome.PASSES)), steps]
+    details = [] if trace.outcome == Outcome.PASSES else [f"{last.subject}: {last.text}"]
+    return [Notice(verdict, badge.tone, details), steps]
 
 
 @routes.page("/networks/trace", "Trace a connection", cloud(TraceConnection.action))

@@ -28,10 +28,14 @@ async def failure_notices(visit: Visit, hosts: Iterable[HostDetails]) -> list[No
         found = await visit.ask(ShowHostFencing(host.id))
         if host.state == "silent":
             details = [host.problem, found.obstacle and f"It is not fenced automatically: {found.obstacle}."]
-            details.append("Evacuate restarts those that have all their disks on the ring." * found.can_evacuate)
+            details.append(
+                "Evacuate restarts those that have all their disks on the ring." if found.can_evacuate else ""
+            )
             details += [f"Server {each.server} {each.text}." for each in found.failovers]
             details += [f"Failover: {note}." for note in found.failover_notes]
-            text = f"Host {host.name} does not answer." + " Its servers may still run." * bool(host.servers)
+            text = f"Host {host.name} does not answer."
+            if host.servers:
+                text += " Its servers may still run."
             notices.append(Notice(text, "bad", [*filter(None, details)], [Button("/hosts/fence", {"name": host.id})]))
         elif host.state == "disabled" and found.failover_notes:
             notices.append(Notice(f"Host {host.name} takes no servers", "warn", [*map(sentence, found.failover_notes)]))

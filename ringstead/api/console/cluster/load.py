@@ -13,6 +13,7 @@ from ringstead.api.console.frame.view import Beside, Block, Custom, Notice
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.counts import count_text
 from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
 from scheduler.lifecycle.metrics.history import Period, Series
 
@@ -78,7 +79,8 @@ class _Graphs:
 
 def load_charts(period: Period, series: Series[Load], cpu_count: int, memory_bytes: int) -> list[Block]:
     """The graphs of a host or server."""
-    graphs, note = _Graphs(period, series), f"100% is {cpu_count} CPU{'s' * (cpu_count != 1)}"
+    graphs = _Graphs(period, series)
+    note = f"100% is {count_text(cpu_count, 'CPU')}"
     cpu = graphs.graph("CPU", {"Used": "cpus"}, lambda cpus: f"{cpus / (cpu_count or 1):.0%}", cpu_count, note)
     memory = graphs.graph("Memory", {"Used": "memory_bytes"}, size_text, memory_bytes)
     traffic = [graphs.traffic("Disk", _DISK), graphs.traffic("Network", _NETWORK)]

@@ -34,6 +34,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import decimal_size_text, size_text
+from ringstead_common.counts import count_text
 from scheduler.answers.machines import MachineDetails, MachineWork, Newcomer
 from scheduler.formats.installer_protocol import Inventory
 from scheduler.metal.words import contents_text, disk_type, processors_text, product_text
@@ -90,8 +91,8 @@ def _system(machine: MachineDetails) -> Cell:
 def _hardware(inventory: Inventory | None) -> str:
     if inventory is None:
         return ""
-    disks = f"{len(inventory.disks)} disk{'s' * (len(inventory.disks) != 1)}"
-    return f"{inventory.cpu_count} CPU{'s' * (inventory.cpu_count != 1)}, {size_text(inventory.memory_bytes)}, {disks}"
+    disks = count_text(len(inventory.disks), "disk")
+    return f"{count_text(inventory.cpu_count, 'CPU')}, {size_text(inventory.memory_bytes)}, {disks}"
 
 
 @routes.page("/machines", "Machines", CLOUD_ADMIN, menu=Menu("Cluster", "computer-desktop", 17))

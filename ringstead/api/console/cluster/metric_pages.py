@@ -15,7 +15,7 @@ from ringstead.api.console.cluster.load import (
     volume_charts,
 )
 from ringstead.api.console.frame.routes import Routes, cloud
-from ringstead.api.console.frame.view import Notice, Page
+from ringstead.api.console.frame.view import Block, Notice, Page
 from ringstead.api.console.frame.visit import Visit
 from scheduler.requests.balancers import ShowBalancer
 from scheduler.requests.servers import ShowServer
@@ -43,7 +43,8 @@ async def volume_metrics(visit: Visit) -> Page:
     volume, period = await visit.ask(ShowVolume(*things.shown(visit))), period_of(visit)
     stats, series = await visit.ask(ShowVolumeStats(volume.record.id, volume.record.project, period))
     idle = Notice("No current measurements", details=["A volume is measured while a running server has it."])
-    blocks = [*[idle] * (stats.load is None), *volume_charts(period, series)]
+    blocks: list[Block] = [idle] if stats.load is None else []
+    blocks += volume_charts(period, series)
     return replace(volumes.volume_page(volume, blocks), styles=STYLES, live=period in SHORT_PERIODS)
 
 
@@ -52,5 +53,6 @@ async def balancer_metrics(visit: Visit) -> Page:
     balancer, period = await visit.ask(ShowBalancer(*things.shown(visit))), period_of(visit)
     stats, series = await visit.ask(ShowBalancerStats(balancer.record.id, balancer.record.project, period))
     idle = Notice("No current measurements", details=["Running listeners are measured, except for UDP."])
-    blocks = [*[idle] * (stats.load is None), *balancer_charts(period, series)]
+    blocks: list[Block] = [idle] if stats.load is None else []
+    blocks += balancer_charts(period, series)
     return replace(balancers.balancer_page(balancer, blocks), styles=STYLES, live=period in SHORT_PERIODS)

@@ -72,7 +72,9 @@ def _offers(found: Survey, member: Member, disks: Sequence[Disk], path: str) -> 
 def _newcomers(found: Survey) -> list[Notice]:
     waiting = any(disk.id not in found.devices for member in found.record.members for disk in member.disks)
     button = Button("/ring", label="See the plan", primary=True)
-    return [Notice("New disks wait for approval", "busy", buttons=[button])] * (waiting and not found.record.rollout)
+    if not waiting or found.record.rollout:
+        return []
+    return [Notice("New disks wait for approval", "busy", buttons=[button])]
 
 
 @routes.page("/nodes", "Nodes", NODES, menu=Menu("Cluster", "server-stack", 15))
@@ -93,7 +95,7 @@ async def nodes(visit: Visit) -> Page:
             "Zone": lambda one: one.place.zone_name,
             "Disks": disks,
             "Version": lambda one: reports[one.number].version if one.number in reports else "",
-            "Controller": lambda one: "yes" * (one.number in reports and reports[one.number].controller),
+            "Controller": lambda one: "yes" if one.number in reports and reports[one.number].controller else "",
             "Host": found.host_state,
         },
         key=lambda one: {"node": one.name},
@@ -195,7 +197,7 @@ async def _form(visit: Visit) -> Form:
     plan, lost = await _plan(visit)
     form = approval_form(visit, plan)
     dead = Field("dead", f"Give up {', '.join(lost)} as lost for good", "checkbox", required=True)
-    return replace(form, fields=[*[dead] * bool(lost), *form.fields])
+    return replace(form, fields=[dead, *form.fields]) if lost else form
 
 
 @routes.action("/nodes/drain", "Move data away", NODES, form=_form)

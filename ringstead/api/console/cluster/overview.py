@@ -253,13 +253,10 @@ async def _capacity(visit: Visit, parts: _Parts) -> None:
             parts.concerns.append(Link(f"{note}: add devices or delete data.", "/devices"))
         left = {"Now": [*(one.room_bytes for one in samples), room.size_bytes]}
         parts.charts.append(chart("Room left", [*(one.time_s for one in samples), now_s], left, size_text, note))
-    parts.tiles.append(
-        Tile(
-            ("Room if replicated" if layouts else "Room left") + ", at least" * room.at_least,
-            Size(room.size_bytes),
-            note,
-        )
-    )
+    title = "Room if replicated" if layouts else "Room left"
+    if room.at_least:
+        title += ", at least"
+    parts.tiles.append(Tile(title, Size(room.size_bytes), note))
 
 
 async def _project_storage(visit: Visit, parts: _Parts) -> None:

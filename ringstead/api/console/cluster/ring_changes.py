@@ -121,13 +121,16 @@ def _summary(plan: RingChangePlan, orders: MoveOrders) -> str:
     if not moves.copies_data:
         return "No data moves."
     duration = age_text(max(1, moves.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1])))
-    what = [f"{moves.replicas:,} replicas"] * bool(moves.replicas)
-    what += [f"{size_text(moves.fragment_bytes)} of fragments"] * bool(moves.fragment_bytes)
+    what = [f"{moves.replicas:,} replicas"] if moves.replicas else []
+    if moves.fragment_bytes:
+        what.append(f"{size_text(moves.fragment_bytes)} of fragments")
     return f"{' and '.join(what)} move: {size_text(moves.size_bytes)}, about {duration} at {size_text(rate)}/s."
 
 
 def _plan_blocks(plan: RingChangePlan, orders: MoveOrders) -> Iterator[Block]:
-    buttons = [Button("/ring/discard"), *[Button("/ring/start", primary=True)] * plan.can_start]
+    buttons = [Button("/ring/discard")]
+    if plan.can_start:
+        buttons.append(Button("/ring/start", primary=True))
     yield Notice("A change is planned", "busy", [_summary(plan, orders), *plan.notes], buttons)
     yield plan_table(plan)
 

@@ -177,7 +177,9 @@ def _plan_of_file(
         generations = load_generations(directory.ring_file)
         begin(changes.files, generations, step, moves, "rebalance start", rates, lambda: start_new_services(directory))
 
-    later = [f"{step.waiting:,} replicas wait for a further step. Start it when this one is done."] * bool(step.waiting)
+    later = (
+        [f"{step.waiting:,} replicas wait for a further step. Start it when this one is done."] if step.waiting else []
+    )
     return RingChangePlan(
         ring,
         step.ring,

@@ -43,6 +43,7 @@ from ringstead.rings.policy_advice import (
     suggested_name,
     writes_text,
 )
+from ringstead_common.counts import count_text
 
 routes = Routes()
 
@@ -91,11 +92,13 @@ async def policies(visit: Visit) -> Page:
 
 def _policy_table(table: PolicyTable, ring: Ring) -> Table[StoragePolicy | None]:
     def notes(policy: StoragePolicy | None) -> Cell:
-        found = [Badge("for new buckets", "good")] * (policy == table.default)
+        found = [Badge("for new buckets", "good")] if policy == table.default else []
         if policy is None:
             return (*found, Badge("built-in"))
         problem = problem_of(ring, policy)
-        return (*found, *[Badge("not zone-safe", "warn")] * (not policy.zone_safe), problem and Badge(problem, "bad"))
+        if not policy.zone_safe:
+            found.append(Badge("not zone-safe", "warn"))
+        return (*found, problem and Badge(problem, "bad"))
 
     return Table(
         [None, *table.policies],
@@ -116,13 +119,18 @@ def _policy_table(table: PolicyTable, ring: Ring) -> Table[StoragePolicy | None]
 def _plan_table(plan: LayoutPlan) -> Table[Assessment]:
     def survives(one: Assessment) -> Cell:
         counts = {"device": one.devices_survived, "node": one.nodes_survived, "zone": one.zones_survived}
-        text = " or ".join(f"{count} {what}{'s' * (count > 1)}" for what, count in counts.items() if count)
+        text = " or ".join(count_text(count, what) for what, count in counts.items() if count)
         return text if one.zones_survived else (text, Badge("not zone-safe", "warn"))
+
+    def layout_cell(one: Assessment) -> Cell:
+        if one == plan.recommended:
+            return layout_text(one), Badge("recommended", "good")
+        return (layout_text(one),)
 
     return Table(
         plan.assessments,
         {
-            "Layout": lambda one: (layout_text(one), *[Badge("recommended", "good")] * (one == plan.recommended)),
+            "Layout": layout_cell,
             "Overhead": lambda one: f"{one.overhead:.2f}x",
             "Usable": lambda one: Size(one.usable),
             "Survives the loss of": survives,

@@ -180,7 +180,9 @@ def _ring_without(zone: ZoneDetails) -> Iterator[Notice]:
 
 def _tiles(zone: Zone, compute: ZoneDetails | None) -> Iterator[Tile]:
     fragment_bytes = sum(disk.fragments.size_bytes for disk in zone.disks)
-    note = f"{zone.share:.0%} of all replicas" + f", {size_text(fragment_bytes)} of fragments" * bool(fragment_bytes)
+    note = f"{zone.share:.0%} of all replicas"
+    if fragment_bytes:
+        note += f", {size_text(fragment_bytes)} of fragments"
     down = sum(disk.figures is None for disk in zone.disks)
     size = Size(sum(disk.used_bytes for disk in zone.disks))
     yield Tile("Data on devices that are up" if down else "Data", size, note)

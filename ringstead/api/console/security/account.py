@@ -70,7 +70,7 @@ async def account(visit: Visit) -> Page:
         empty="Confirm sign-ins with your fingerprint, face or security key." if possible else NEEDS,
         key=lambda one: {"name": one.name},
         actions=["/account/remove-passkey"],
-        buttons=[Button("/account/add-passkey")] * possible,
+        buttons=[Button("/account/add-passkey")] if possible else [],
     )
     buttons = [Button("/account/end-sessions")]
     return Page("Your account", [Beside([who, factors]), passkeys], buttons=buttons, scripts=["account.js"])

@@ -57,7 +57,8 @@ async def sign_in(visit: Visit) -> Done:
             await visit.sessions.profiles.change(user, lambda old: old if old.generation else old.signed_out())
             profile = profile.signed_out()
     visit.authenticated, visit.session = user, visit.sessions.begin(user, profile)
-    return Done("Signed in" + " with a second factor" * profile.has_second_factor, go=_destination(visit))
+    message = "Signed in with a second factor" if profile.has_second_factor else "Signed in"
+    return Done(message, go=_destination(visit))
 
 
 async def by_password(visit: Visit, name: str) -> User:

@@ -52,7 +52,7 @@ class Row:
     @property
     def state(self) -> str:
         """Changes with its metadata, and when it stops being current, which ends its expiry."""
-        return f"{self.modified_us}{'+' * self.latest}"
+        return f"{self.modified_us}{'+' if self.latest else ''}"
 
 
 @dataclass(frozen=True, slots=True)
