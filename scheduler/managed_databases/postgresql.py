@@ -207,7 +207,7 @@ def check_setting(name: str, value: str, memory_mib: int) -> None:
         if value.lower() not in choices:
             raise RequestError(f"{name} can't be {short(value)!r}; choose one of {', '.join(choices)}")
         return
-    number = _number(setting, value)
+    number = _parse_number(setting, value)
     if number is None or not setting.low <= number <= setting.high:
         units = [each for each in _units(setting) if each != "8kB"]
         unit = f" in {setting.unit}, or with one of the units {', '.join(units)}" if units else ""
@@ -251,7 +251,7 @@ def _units(setting: Setting) -> dict[str, int]:
     return next((each for each in (_BYTES, _MILLISECONDS) if setting.unit in each), {})
 
 
-def _number(setting: Setting, value: str) -> float | None:
+def _parse_number(setting: Setting, value: str) -> float | None:
     """In the setting's own unit."""
     found, units = _NUMBER.fullmatch(value), _units(setting)
     if found is None or (found[3] and found[3] not in units):
@@ -302,13 +302,13 @@ def verifier(password: str, salt: bytes) -> str:
         unicodedata.category(c) in ("Cc", "Cs") for c in password
     ):
         raise RequestError(f"a password has 1 to {PASSWORD_CHARACTERS_MAX} characters, and no control character")
-    salted = hashlib.pbkdf2_hmac("sha256", _prepared(password).encode(), salt, SCRAM_ITERATIONS)
+    salted = hashlib.pbkdf2_hmac("sha256", _sasl_prepared(password).encode(), salt, SCRAM_ITERATIONS)
     stored = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
     texts = [base64.b64encode(each).decode() for each in (salt, stored, hmac.digest(salted, b"Server Key", "sha256"))]
     return f"SCRAM-SHA-256${SCRAM_ITERATIONS}:{texts[0]}${texts[1]}:{texts[2]}"
 
 
-def _prepared(password: str) -> str:
+def _sasl_prepared(password: str) -> str:
     """SASLprep (RFC 4013) as in libpq, which checks before it normalizes, and takes a prohibited password as it is."""
     mapped = "".join(" " if stringprep.in_table_c12(c) else "" if stringprep.in_table_b1(c) else c for c in password)
     tables = ("a1", "c21_c22", "c3", "c4", "c5", "c6", "c7", "c8", "c9")

@@ -81,7 +81,7 @@ def _backup_problems(record: DatabaseRecord, latest_s: float, now_s: float) -> I
             "archive", f"the last {_span(now_s - latest_s)} are not archived, and fill its disk: {reason}"
         )
     if report.holes and now_s - (hole := report.holes[-1]).last_s < HOLE_NEWS_S:
-        span = f"from {_time(hole.first_s)} to {_time(hole.last_s)}"
+        span = f"from {_utc_text(hole.first_s)} to {_utc_text(hole.last_s)}"
         advice = "a new base backup has repaired the later ones; check who or what has changed its bucket or clock"
         yield DatabaseProblem("backup", f"the moments {span} can't be restored, because {hole.reason}; {advice}")
     age_s = now_s - max((each.ended_s for each in report.base_backups), default=report.since_s)
@@ -90,7 +90,7 @@ def _backup_problems(record: DatabaseRecord, latest_s: float, now_s: float) -> I
         yield DatabaseProblem("backup", f"it has had no base backup for {_span(age_s)}: {reason}")
 
 
-def _time(time_s: float) -> str:
+def _utc_text(time_s: float) -> str:
     return time.strftime("%F %T UTC", time.gmtime(time_s))
 
 

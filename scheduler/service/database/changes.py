@@ -85,7 +85,7 @@ async def update_database(request: UpdateDatabase, context: Context) -> Database
             ENGINES[record.engine], record.settings, request.settings, memory_mib
         )
         if request.new_name is not None:
-            found |= _names(connection, record, request.new_name, request.any_name)
+            found |= _new_names(connection, record, request.new_name, request.any_name)
         if request.allowed is not None:
             found["allowed"] = checks.checked_allowed(connection, request.allowed, project)
         if request.is_public is not None and request.is_public != bool(record.public_network_id):
@@ -101,7 +101,7 @@ async def update_database(request: UpdateDatabase, context: Context) -> Database
     return await _change(request, context, changes)
 
 
-def _names(connection: Connection, record: DatabaseRecord, name: str, any_name: bool) -> dict[str, Any]:
+def _new_names(connection: Connection, record: DatabaseRecord, name: str, any_name: bool) -> dict[str, Any]:
     if any_name:
         return names_for(connection, DatabaseRecord, record.id, name, project=record.project)
     store.lock_name(connection, check_name("database instance", name))
@@ -112,12 +112,12 @@ def _names(connection: Connection, record: DatabaseRecord, name: str, any_name: 
 
 @handles(RestartDatabase)
 async def restart_database(request: RestartDatabase, context: Context) -> DatabaseDetails:
-    def go_on(transaction: TransactionContext) -> DatabaseDetails | None:
+    def release_if_held(transaction: TransactionContext) -> DatabaseDetails | None:
         """A held instance only continues its work, also its build or its deletion."""
         record = references.owned(transaction.connection, DatabaseRecord, request.name, request.project, lock=True)
         return describer(context, transaction.connection)(ask_for(transaction, record)) if is_held(record) else None
 
-    if released := await context.request(go_on):
+    if released := await context.request(release_if_held):
         context.service.databases.wake()
         return released
     return await _change(request, context, lambda *_: {"state": DatabaseState.RESTARTING})

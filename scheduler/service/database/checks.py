@@ -128,7 +128,7 @@ def public_network_id(connection: Connection, subnet_id: str) -> str:
     raise RequestError("a public address needs a router between the instance's subnet and an external network")
 
 
-async def additions(engine: DatabaseEngine, databases: Sequence[LogicalDatabase], users: Sequence[NewUser]) -> Add:
+async def checked_additions(engine: DatabaseEngine, databases: Sequence[LogicalDatabase], users: Sequence[NewUser]) -> Add:
     """What the guest is told. The passwords end here."""
     for noun, names in (("database", [each.name for each in databases]), ("user", [each.name for each in users])):
         if len(names) > ADDED_MAX or len({*names}) < len(names):

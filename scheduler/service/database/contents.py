@@ -28,7 +28,7 @@ LOG_LINES_MAX: Final = 5000
 _READS: Final = (guest.ReadLog, guest.ListUsers, guest.ListDatabases)
 
 
-async def _open(request: InProject[Any], context: Context) -> tuple[DatabaseRecord, DatabaseEngine]:
+async def _instance_and_engine(request: InProject[Any], context: Context) -> tuple[DatabaseRecord, DatabaseEngine]:
     record = await context.read(lambda connection: built_instance(connection, request.name, request.project))
     return record, ENGINES[record.engine]
 
@@ -55,19 +55,19 @@ async def show_log(request: ShowDatabaseLog, context: Context) -> str:
 
 @handles(requests.ListDatabaseUsers)
 async def list_users(request: requests.ListDatabaseUsers, context: Context) -> tuple[DatabaseUser, ...]:
-    record, _ = await _open(request, context)
+    record, _ = await _instance_and_engine(request, context)
     return await _call(context, record, guest.ListUsers())
 
 
 @handles(requests.AddDatabaseUsers)
 async def add_users(request: requests.AddDatabaseUsers, context: Context) -> None:
-    record, engine = await _open(request, context)
-    await _call(context, record, await checks.additions(engine, (), request.users))
+    record, engine = await _instance_and_engine(request, context)
+    await _call(context, record, await checks.checked_additions(engine, (), request.users))
 
 
 @handles(requests.UpdateDatabaseUser)
 async def update_user(request: requests.UpdateDatabaseUser, context: Context) -> None:
-    record, engine = await _open(request, context)
+    record, engine = await _instance_and_engine(request, context)
     for name in (request.user, request.new_user or request.user):
         engine.check_name("user", name)
     checks.check_databases(engine, (*request.granted, *request.revoked))
@@ -79,33 +79,33 @@ async def update_user(request: requests.UpdateDatabaseUser, context: Context) ->
 
 @handles(requests.DeleteDatabaseUser)
 async def delete_user(request: requests.DeleteDatabaseUser, context: Context) -> None:
-    record, engine = await _open(request, context)
+    record, engine = await _instance_and_engine(request, context)
     engine.check_name("user", request.user)
     await _call(context, record, guest.DeleteUser(request.user))
 
 
 @handles(requests.ListLogicalDatabases)
 async def list_logical(request: requests.ListLogicalDatabases, context: Context) -> tuple[LogicalDatabase, ...]:
-    record, _ = await _open(request, context)
+    record, _ = await _instance_and_engine(request, context)
     return await _call(context, record, guest.ListDatabases())
 
 
 @handles(requests.AddLogicalDatabases)
 async def add_logical(request: requests.AddLogicalDatabases, context: Context) -> None:
-    record, engine = await _open(request, context)
-    await _call(context, record, await checks.additions(engine, request.databases, ()))
+    record, engine = await _instance_and_engine(request, context)
+    await _call(context, record, await checks.checked_additions(engine, request.databases, ()))
 
 
 @handles(requests.DeleteLogicalDatabase)
 async def delete_logical(request: requests.DeleteLogicalDatabase, context: Context) -> None:
-    record, engine = await _open(request, context)
+    record, engine = await _instance_and_engine(request, context)
     engine.check_name("database", request.database)
     await _call(context, record, guest.DeleteDatabase(request.database))
 
 
 @handles(requests.SetDatabaseRoot)
 async def set_root(request: requests.SetDatabaseRoot, context: Context) -> None:
-    record, engine = await _open(request, context)
+    record, engine = await _instance_and_engine(request, context)
     await _call(context, record, guest.SetRoot(request.password and checks.new_verifier(engine, request.password)))
 
     def note(transaction: TransactionContext) -> None:

@@ -72,10 +72,10 @@ async def add_instance(
     """What the request leaves out is as in `old`."""
     check_name("project", request.project)
     engine = engine_named(request.engine)
-    first = await checks.additions(engine, request.databases, request.users)
+    first = await checks.checked_additions(engine, request.databases, request.users)
     if missing := {name for user in first.users for name in user.databases} - {each.name for each in first.databases}:
         raise RequestError(f"a user is given the database {min(missing)!r}, which the request does not create")
-    read = partial(_fields, request, context, old)
+    read = partial(_record_fields, request, context, old)
     fields = await context.request(read)
     root = await context.read(lambda connection: root_bytes(connection, fields["image_id"]))
     need = Need(
@@ -102,7 +102,7 @@ async def add_instance(
     return answer
 
 
-def _fields(
+def _record_fields(
     request: CreateDatabase, context: Context, old: RepositoryDescription | None, transaction: TransactionContext
 ) -> dict[str, Any]:
     connection, project, base = transaction.connection, request.project, old or RepositoryDescription()
@@ -116,7 +116,7 @@ def _fields(
             name: value for name, value in inherited(base, size_bytes).items() if getattr(request, name) is None
         }
         request = replace(request, **left_out)  # type: ignore[arg-type]
-    subnet = _subnet(connection, request, context, base.network_id)
+    subnet = _choose_subnet(connection, request, context, base.network_id)
     allowed = request.allowed
     if allowed is None:
         allowed = base.allowed if subnet.network_id == base.network_id else (subnet.network_id,)
@@ -148,7 +148,7 @@ def _fields(
     }
 
 
-def _subnet(connection: Connection, request: CreateDatabase, context: Context, old_network_id: str) -> SubnetRecord:
+def _choose_subnet(connection: Connection, request: CreateDatabase, context: Context, old_network_id: str) -> SubnetRecord:
     """The subnet of its port. It must be one from which the guest reaches the store."""
     project, name = request.project, request.network
     named = references.find_subnet(connection, request.subnet, project) if request.subnet else None

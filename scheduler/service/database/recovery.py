@@ -32,16 +32,16 @@ async def recover_databases(request: RecoverDatabases, context: Context) -> tupl
             if old.is_replica and (old.project, old.id) not in places:
                 store.remove(connection, RepositoryRecord, old.id)
         # A bucket that claims the id of one of this cluster's own comes second, and is skipped.
-        return tuple(_note(connection, each) for each in sorted(found, key=lambda each: each.is_replica))
+        return tuple(_record_found(connection, each) for each in sorted(found, key=lambda each: each.is_replica))
 
     answer = await context.request(work)
     context.service.databases.wake()
     return answer
 
 
-def _note(connection: Connection, found: RepositoryRecord) -> FoundRepository:
+def _record_found(connection: Connection, found: RepositoryRecord) -> FoundRepository:
     try:
-        _check(found)
+        _check_found(found)
     except RequestError as error:
         return FoundRepository(found, "skipped", str(error))
     store.lock_name(connection, found.id)
@@ -62,7 +62,7 @@ def _note(connection: Connection, found: RepositoryRecord) -> FoundRepository:
     return FoundRepository(found, "recovered")
 
 
-def _check(found: RepositoryRecord) -> None:
+def _check_found(found: RepositoryRecord) -> None:
     """A member can write a replica's description. A restore checks the other fields, as it does a request's."""
     check_name("database instance", found.name)
     low, high, _ = SCHEDULE["retention_days"]

@@ -36,7 +36,7 @@ MOMENT_S_MAX: Final = 1e11
 
 async def find_source(request: CreateDatabase, context: Context) -> tuple[RepositoryRecord, DatabaseSource]:
     """RequestError with the range, for a moment outside it."""
-    repository, moment_s = await context.read(lambda connection: _named(connection, request))
+    repository, moment_s = await context.read(lambda connection: _requested_repository(connection, request))
     repositories = repositories_of(context)
     # The range is slow to find after an intruder's writes, and a moment that is covered does not need it.
     if moment_s is not None and (source := await _source_at(context, repository, moment_s)):
@@ -57,9 +57,9 @@ async def find_source(request: CreateDatabase, context: Context) -> tuple[Reposi
     if source := await _source_at(context, repository, moment_s):
         return repository, source
     first_s, last_s = math.ceil(earliest_s), math.floor(latest_s)
-    first, last = map(_text, (first_s, last_s) if first_s <= last_s else (earliest_s, latest_s))
+    first, last = map(_utc_text, (first_s, last_s) if first_s <= last_s else (earliest_s, latest_s))
     raise RequestError(
-        f"{repository.name} can't be restored to {_text(moment_s)}; choose a moment from {first} to {last}"
+        f"{repository.name} can't be restored to {_utc_text(moment_s)}; choose a moment from {first} to {last}"
     )
 
 
@@ -75,11 +75,11 @@ async def _source_at(context: Context, repository: RepositoryRecord, moment_s: f
     )
 
 
-def _text(time_s: float) -> str:
+def _utc_text(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s, UTC).replace(tzinfo=None).isoformat(' ')} UTC"
 
 
-def _named(connection: Connection, request: CreateDatabase) -> tuple[RepositoryRecord, float | None]:
+def _requested_repository(connection: Connection, request: CreateDatabase) -> tuple[RepositoryRecord, float | None]:
     name, moment_s = request.source, request.moment_s
     if request.backup:
         if name or moment_s is not None:
