@@ -55,8 +55,9 @@ _VERSION: Final = re.compile(r"[0-9]{1,4}(\.[0-9]{1,4}){0,2}")
 
 
 def engine_named(name: str) -> DatabaseEngine:
-    """An empty name is PostgreSQL. RequestError."""
-    if (engine := ENGINES.get(name.lower() or POSTGRESQL.name)) is None:
+    """Return the engine of this name, or PostgreSQL for an empty name. Raises RequestError for an unknown one."""
+    engine = ENGINES.get(name.lower() or POSTGRESQL.name)
+    if engine is None:
         raise RequestError(f"there is no datastore {short(name)!r}; there is {', '.join(ENGINES)}")
     return engine
 
@@ -67,26 +68,49 @@ def is_database_image(image: ImageRecord) -> bool:
 
 
 def all_images(connection: Connection) -> list[Datastore]:
-    """Every database image, the newest first."""
-    images = [
-        (tuple(map(int, full.split("."))), image.created_s, image.id, full, engine, image)
-        for image in store.all_of(connection, ImageRecord, project="", state=ImageState.READY)
-        if (engine := image.properties.get(ENGINE_PROPERTY, "")) in ENGINES
-        and _VERSION.fullmatch(full := image.properties.get(VERSION_PROPERTY, ""))
-        and image.visibility is Visibility.PUBLIC
-    ]
-    found = []
-    for (major, *_), _, image_id, full, engine, image in sorted(images, reverse=True):
-        features = Features.of(image.properties)
-        settings = ENGINES[engine].settings
-        found.append(
-            Datastore(engine, str(major), full, image_id, image.name, settings, features.extensions, features.libc)
-        )
-    return found
+    """Return every public database image that is ready, the newest first."""
+    ready = store.all_of(connection, ImageRecord, project="", state=ImageState.READY)
+    offered = [image for image in ready if _is_offered(image)]
+    offered.sort(key=_recency, reverse=True)
+    return [_datastore(image) for image in offered]
+
+
+def _is_offered(image: ImageRecord) -> bool:
+    """Tell whether an image is public, and its properties name a known engine and a version."""
+    has_engine = image.properties.get(ENGINE_PROPERTY, "") in ENGINES
+    has_version = bool(_VERSION.fullmatch(image.properties.get(VERSION_PROPERTY, "")))
+    return has_engine and has_version and image.visibility is Visibility.PUBLIC
+
+
+def _version_numbers(image: ImageRecord) -> tuple[int, ...]:
+    """Return an image's version as numbers, such as `(15, 18)`."""
+    return tuple(int(part) for part in image.properties[VERSION_PROPERTY].split("."))
+
+
+def _recency(image: ImageRecord) -> tuple[tuple[int, ...], float, str]:
+    """Return the key that sorts images by version, and then by the time of their creation."""
+    return _version_numbers(image), image.created_s, image.id
+
+
+def _datastore(image: ImageRecord) -> Datastore:
+    """Describe a database image from its properties."""
+    engine = image.properties[ENGINE_PROPERTY]
+    major, *_ = _version_numbers(image)
+    features = Features.of(image.properties)
+    return Datastore(
+        engine=engine,
+        version=str(major),
+        full_version=image.properties[VERSION_PROPERTY],
+        image_id=image.id,
+        image=image.name,
+        settings=ENGINES[engine].settings,
+        extensions=features.extensions,
+        libc=features.libc,
+    )
 
 
 def datastores(connection: Connection) -> list[Datastore]:
-    """Each major version with its newest image, the newest first."""
+    """Return the newest image of each major version, the newest version first."""
     found: dict[tuple[str, str], Datastore] = {}
     for each in all_images(connection):
         found.setdefault((each.engine, each.version), each)
@@ -94,13 +118,15 @@ def datastores(connection: Connection) -> list[Datastore]:
 
 
 def newest_fitting(images: Sequence[Datastore], engine: str, major: str, needed: Features) -> Datastore | None:
-    """The first image of a major version that has what an instance's data needs."""
-    of_version = (each for each in images if (each.engine, each.version) == (engine, major))
-    return next((each for each in of_version if not _lacking(each, needed)), None)
+    """Return the first of these images that has the major version and the needed features, or None."""
+    for image in images:
+        if image.engine == engine and image.version == major and not _lacking(image, needed):
+            return image
+    return None
 
 
 def unfit_text(image: Datastore, needed: Features) -> str:
-    """Says what an image lacks, and how to get one that has it."""
+    """Return a sentence that says which needed features an image lacks, and how to get one that has them."""
     missing = " and ".join(short(each) for each in _lacking(image, needed)[:4])
     command = f"ringstead database image --version {image.version}"
     if POSTGIS in needed.extensions:
@@ -109,11 +135,15 @@ def unfit_text(image: Datastore, needed: Features) -> str:
 
 
 def _lacking(image: Datastore, needed: Features) -> list[str]:
+    """Return, in words, each needed feature that the image lacks."""
     return Features(image.extensions, image.libc).lacks(needed)
 
 
 def find_datastore(connection: Connection, engine: str, version: str, needed: Features = NO_FEATURES) -> Datastore:
-    """The newest image that has the needed features. Without a version, of the newest version. RequestError."""
+    """Return the newest image of a version that has the needed features. Raises RequestError if there is none.
+
+    An empty `version` means the newest one.
+    """
     name = engine_named(engine).name
     offered = [each for each in datastores(connection) if each.engine == name]
     for each in offered:

@@ -162,8 +162,9 @@ class CancelTransfer(GuestCall[None]):
 
 @dataclass(frozen=True)
 class Job:
-    """`state` is `running`, `done` or `failed`. `text` is the error, or its progress or result in words.
+    """The state of a job in the guest.
 
+    `state` is `running`, `done` or `failed`. `text` is the error, or its progress or result in words.
     A job that archives has the `moment_s` that it wrote, which is later than its start.
     An import or export has the `done_bytes` of the dump, and an import the `notes` that its user should read.
     """
@@ -179,7 +180,7 @@ class Job:
 
 @dataclass(frozen=True)
 class AwaitJob(GuestCall[Job]):
-    """Waits up to `wait_s` while the job runs. The state is `unknown` if there is no such job."""
+    """Return a job, after up to `wait_s` while it runs. Its state is `unknown` if there is no such job."""
 
     id: str
     wait_s: float = 0.0
@@ -239,7 +240,10 @@ class Status:
 
 @dataclass(frozen=True)
 class ReadStatus(GuestCall[Status]):
-    """Waits up to `wait_s` while the token is `seen`. The guest corrects its clock by `now_s`, unless that is 0."""
+    """Return the status, after up to `wait_s` while its token is `seen`.
+
+    The guest corrects its clock by `now_s`, unless that is 0.
+    """
 
     seen: str = ""
     wait_s: float = 0.0
@@ -270,7 +274,10 @@ class ListDatabases(GuestCall[tuple[LogicalDatabase, ...]]):
 
 @dataclass(frozen=True)
 class Add(GuestCall[None]):
-    """Databases, and then users. Without `exist_ok`, nothing is added if one exists or a user's database is missing."""
+    """Create databases, and then users.
+
+    Without `exist_ok`, nothing is added if one exists or a user's database is missing.
+    """
 
     databases: tuple[LogicalDatabase, ...] = ()
     users: tuple[Login, ...] = ()
@@ -279,7 +286,7 @@ class Add(GuestCall[None]):
 
 @dataclass(frozen=True)
 class ChangeUser(GuestCall[None]):
-    """What is empty stays."""
+    """Change a user's password, name or databases. What is empty stays."""
 
     name: str
     verifier: str = field(default="", repr=False)
@@ -300,6 +307,9 @@ class DeleteDatabase(GuestCall[None]):
 
 @dataclass(frozen=True)
 class SetRoot(GuestCall[None]):
-    """For the superusers `postgres` and `root`, as which Trove's clients log in. An empty verifier keeps both out."""
+    """Set the password of the superusers `postgres` and `root`. An empty verifier keeps both out.
+
+    Trove's clients log in as `root`.
+    """
 
     verifier: str = field(repr=False)

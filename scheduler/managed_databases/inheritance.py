@@ -6,7 +6,7 @@ from scheduler.records.applications.databases import RepositoryDescription
 
 
 def inherited(old: RepositoryDescription, size_bytes: int) -> dict[str, int]:
-    """The values for a new instance with a disk of this size, by the name of their field.
+    """Return the growth limit and schedules that a restore with a disk of this size inherits, by the name of their field.
 
     Backups of release 0.4 have none. A limit that the disk exceeds is dropped.
     """

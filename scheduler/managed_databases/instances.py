@@ -39,9 +39,10 @@ PART_FIELDS: Final = ("server_id", "volume_id", "port_id", "group_id", "floating
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """`settings` are those of its configuration and its own. `host_name` and `address` are empty without their part.
+    """An instance's record, with the records of those parts that exist.
 
-    `features` are those of all images that its data has been on. Each later image must have them.
+    `host_name` and `address` are empty without their part. `features` are those of all images that its data has been on.
+    Each later image must have them.
     """
 
     record: DatabaseRecord
@@ -59,76 +60,115 @@ class Instance:
 
     @property
     def settings(self) -> dict[str, str]:
-        return {**(self.configuration.settings if self.configuration else {}), **self.record.settings}
+        """The settings of its configuration, overridden by its own."""
+        shared = self.configuration.settings if self.configuration else {}
+        return {**shared, **self.record.settings}
 
     def description(self, deleted_s: float = 0.0) -> RepositoryDescription:
+        """Return what a restore needs to know of the instance, to be stored with its backups."""
         record = self.record
-        copied = ("name", "engine", "version", "flavor", "size_bytes", "network_id", "allowed", "retention_days")
-        fields = {name: getattr(record, name) for name in (*copied, "retention_set_s", "created_s")}
-        fields |= {name: getattr(record, name) for name in ("size_bytes_max", "backup_every_hours", "test_every_days")}
-        fields |= {"extensions": self.features.extensions, "libc": self.features.libc, "holes": record.report.holes}
-        return RepositoryDescription(instance_id=record.id, settings=self.settings, deleted_s=deleted_s, **fields)
+        return RepositoryDescription(
+            instance_id=record.id,
+            name=record.name,
+            engine=record.engine,
+            version=record.version,
+            flavor=record.flavor,
+            size_bytes=record.size_bytes,
+            size_bytes_max=record.size_bytes_max,
+            network_id=record.network_id,
+            allowed=record.allowed,
+            settings=self.settings,
+            retention_days=record.retention_days,
+            retention_set_s=record.retention_set_s,
+            backup_every_hours=record.backup_every_hours,
+            test_every_days=record.test_every_days,
+            created_s=record.created_s,
+            deleted_s=deleted_s,
+            extensions=self.features.extensions,
+            libc=self.features.libc,
+            holes=record.report.holes,
+        )
 
 
 def read_instance(connection: Connection, record: DatabaseRecord) -> Instance:
+    """Read the records of an instance's parts, repository and configuration."""
     server = store.find(connection, ServerRecord, record.server_id)
     label = first_boot_of(connection, server).hostname if server else ""
     repository = store.find(connection, RepositoryRecord, record.id)
     # The image may be deleted, so the description remembers.
-    features = described_features(repository.description) if repository else NO_FEATURES
-    features = features.joined(image_features(connection, server.image_id if server else record.image_id))
+    earlier_features = described_features(repository.description) if repository else NO_FEATURES
+    image_id = server.image_id if server else record.image_id
+    features = earlier_features.joined(image_features(connection, image_id))
     return Instance(
-        record,
-        repository,
-        store.find(connection, DatabaseConfigurationRecord, record.configuration_id),
-        store.find(connection, NetworkRecord, record.network_id),
-        server,
-        store.find(connection, VolumeRecord, record.volume_id),
-        store.find(connection, PortRecord, record.port_id),
-        store.find(connection, SecurityGroupRecord, record.group_id),
-        store.find(connection, FloatingIpRecord, record.floating_id),
-        label and f"{label}.{read_settings(connection).domain}",
-        next((each.address for each in store.all_of(connection, AddressRecord, owner_id=record.port_id)), ""),
-        features,
+        record=record,
+        repository=repository,
+        configuration=store.find(connection, DatabaseConfigurationRecord, record.configuration_id),
+        network=store.find(connection, NetworkRecord, record.network_id),
+        server=server,
+        volume=store.find(connection, VolumeRecord, record.volume_id),
+        port=store.find(connection, PortRecord, record.port_id),
+        group=store.find(connection, SecurityGroupRecord, record.group_id),
+        floating=store.find(connection, FloatingIpRecord, record.floating_id),
+        host_name=f"{label}.{read_settings(connection).domain}" if label else "",
+        address=_port_address(connection, record.port_id),
+        features=features,
     )
 
 
+def _port_address(connection: Connection, port_id: str) -> str:
+    """Return a port's first address. Empty if it has none."""
+    addresses = store.all_of(connection, AddressRecord, owner_id=port_id)
+    return addresses[0].address if addresses else ""
+
+
 def described_features(description: RepositoryDescription) -> Features:
+    """Return the features that an image needs to restore the backups with this description."""
     return Features(description.extensions, description.libc)
 
 
 def image_features(connection: Connection, image_id: str) -> Features:
+    """Return the features of an image. One that is deleted has none."""
     image = store.find(connection, ImageRecord, image_id)
     return Features.of(image.properties) if image else NO_FEATURES
 
 
 def find_instance(connection: Connection, instance_id: str) -> Instance | None:
+    """Return the instance of this id with its parts, or None."""
     record = store.find(connection, DatabaseRecord, instance_id)
     return None if record is None else read_instance(connection, record)
 
 
 def part_name(record: DatabaseRecord) -> str:
-    """So that an application's server can have the name of its database."""
+    """Return the name of an instance's parts. It ends in `-db`, so that an application's server can have the bare name."""
     return f"{record.name[:48]}-db"
 
 
 def free_host_name(connection: Connection, record: DatabaseRecord) -> str:
-    """Of two servers on a network with one host name, only the older is in its DNS."""
+    """Return a host name for the instance's server. If one on its network has the usual name, the id's end is appended.
+
+    Of two servers on a network with one host name, only the older is in its DNS.
+    """
     wanted = hostname_for(part_name(record).replace(".", "-"))
     neighbours = {port.server_id for port in store.all_of(connection, PortRecord, network_id=record.network_id)}
-    named = {each.id: each.hostname for each in store.find_all(connection, FirstBootRecord, neighbours)}
-    names = store.names_of(connection, ServerRecord, neighbours)
-    taken = {(named.get(key) or hostname_for(name)).partition(".")[0] for key, name in names.items()}
+    chosen_names = {each.id: each.hostname for each in store.find_all(connection, FirstBootRecord, neighbours)}
+    taken = set()
+    for server_id, name in store.names_of(connection, ServerRecord, neighbours).items():
+        host_name = chosen_names.get(server_id) or hostname_for(name)
+        taken.add(host_name.partition(".")[0])
     return f"{wanted[:54]}-{record.id[-8:]}" if wanted in taken else wanted
 
 
 def root_bytes(connection: Connection, image_id: str) -> int:
+    """Return the size of the root disk of an instance with this image."""
     image = store.get(connection, ImageRecord, image_id)
     return max(ROOT_BYTES, image.disk_bytes, image.min_disk_bytes)
 
 
 def new_record(transaction: TransactionContext, instance_id: str, first: Add | None, **fields: Any) -> DatabaseRecord:
-    """The record of a new instance, for the caller to store. Its secrets are stored here."""
+    """Return the record of a new instance, with ids for its parts, for the caller to store.
+
+    Its secrets are made and stored here. They include `first`, the databases and users that it starts with.
+    """
     certificate, key = secrets.new_authority(instance_id)
     assert transaction.secrets is not None
     secrets.seal(transaction.connection, transaction.secrets, instance_id, secrets.InstanceSecrets(key, first))
@@ -144,7 +184,10 @@ def new_record(transaction: TransactionContext, instance_id: str, first: Add | N
 
 
 def ask_for(transaction: TransactionContext, record: DatabaseRecord, **changes: Any) -> DatabaseRecord:
-    """Record a change for the engine to carry out. One with a `state` is a new operation. The record is locked."""
+    """Record a change for the engine to carry out, and return the changed record. The caller has locked the record.
+
+    A change of `state` is a new operation.
+    """
     changes = {"generation": record.generation + 1, "changed_s": transaction.now_s, "fault": "", **changes}
     if "retention_days" in changes:
         changes["retention_set_s"] = transaction.now_s

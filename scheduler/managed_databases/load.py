@@ -9,7 +9,7 @@ from scheduler.records.applications.databases import DatabaseRecord
 
 
 def measure(reports: DatabaseReports, record: DatabaseRecord, status: Status, archive_lag_s: float | None) -> None:
-    """While PostgreSQL does not run, its own figures are unknown."""
+    """Pass the figures of a guest's status to the monitor. While PostgreSQL is down, only the disk and archive count."""
     used_bytes = status.used_bytes if status.capacity_bytes else None
     if status.phase is Phase.RUNNING:
         load = DatabaseLoad(status.connection_count, None, status.data_bytes, used_bytes, archive_lag_s)

@@ -186,6 +186,17 @@ _TEXT_SEARCH_CONFIGS: Final = (
     *("greek", "hindi", "hungarian", "indonesian", "irish", "italian", "lithuanian", "nepali", "norwegian"),
     *("portuguese", "romanian", "russian", "serbian", "spanish", "swedish", "tamil", "turkish", "yiddish"),
 )
+_PROHIBITED_TABLES: Final = (
+    stringprep.in_table_a1,
+    stringprep.in_table_c21_c22,
+    stringprep.in_table_c3,
+    stringprep.in_table_c4,
+    stringprep.in_table_c5,
+    stringprep.in_table_c6,
+    stringprep.in_table_c7,
+    stringprep.in_table_c8,
+    stringprep.in_table_c9,
+)
 _RESERVED: Final = {
     "user": ("postgres", "root", "public", "none"),
     "database": ("postgres", "template0", "template1"),
@@ -193,38 +204,54 @@ _RESERVED: Final = {
 
 
 def check_setting(name: str, value: str, memory_mib: int) -> None:
-    if (setting := _BY_NAME.get(name)) is None:
+    """Raise RequestError unless users may give this setting this value. `memory_mib` is 0 if it is not known."""
+    setting = _BY_NAME.get(name)
+    if setting is None:
         alike = difflib.get_close_matches(name[:100].lower(), _BY_NAME, 1, 0.8)
         advice = f"did you mean {alike[0]}?" if alike else "`ringstead database settings` lists those that can"
         raise RequestError(f"the setting {short(name)!r} can't be changed; {advice}")
+    choices = _BOOLEANS if setting.type == "boolean" else setting.choices
     if setting.form:
-        if len(value) > TEXT_CHARACTERS_MAX:
-            raise RequestError(f"{name} has at most {TEXT_CHARACTERS_MAX} characters")
-        if not value.isprintable() or not _TEXT_CHECKS[name](value):
-            raise RequestError(f"{name} can't be {short(value)!r}; give {setting.form}")
-        return
-    if choices := _BOOLEANS if setting.type == "boolean" else setting.choices:
-        if value.lower() not in choices:
-            raise RequestError(f"{name} can't be {short(value)!r}; choose one of {', '.join(choices)}")
-        return
+        _check_text(setting, value)
+    elif not choices:
+        _check_number(setting, value, memory_mib)
+    elif value.lower() not in choices:
+        raise RequestError(f"{name} can't be {short(value)!r}; choose one of {', '.join(choices)}")
+
+
+def _check_text(setting: Setting, value: str) -> None:
+    """Raise RequestError unless the value has the form that this setting demands."""
+    if len(value) > TEXT_CHARACTERS_MAX:
+        raise RequestError(f"{setting.name} has at most {TEXT_CHARACTERS_MAX} characters")
+    has_form = _TEXT_CHECKS[setting.name]
+    if not value.isprintable() or not has_form(value):
+        raise RequestError(f"{setting.name} can't be {short(value)!r}; give {setting.form}")
+
+
+def _check_number(setting: Setting, value: str, memory_mib: int) -> None:
+    """Raise RequestError unless the value is a number in the setting's range. `shared_buffers` must also fit in memory."""
     number = _parse_number(setting, value)
     if number is None or not setting.low <= number <= setting.high:
         units = [each for each in _units(setting) if each != "8kB"]
         unit = f" in {setting.unit}, or with one of the units {', '.join(units)}" if units else ""
         kind = "whole number" if setting.type == "integer" else "number"
         raise RequestError(
-            f"{name} can't be {short(value)!r}; give a {kind} from {setting.low} to {setting.high}{unit}"
+            f"{setting.name} can't be {short(value)!r}; give a {kind} from {setting.low} to {setting.high}{unit}"
         )
-    if name == "shared_buffers" and 0 < (limit_mib := int(memory_mib * SHARED_BUFFERS_SHARE_MAX)) < number / 128:
-        raise RequestError(f"shared_buffers can be at most {limit_mib}MB with {memory_mib} MiB of memory")
+    if setting.name == "shared_buffers":
+        limit_mib = int(memory_mib * SHARED_BUFFERS_SHARE_MAX)
+        wanted_mib = number / 128  # pages of 8 kB
+        if 0 < limit_mib < wanted_mib:
+            raise RequestError(f"shared_buffers can be at most {limit_mib}MB with {memory_mib} MiB of memory")
 
 
 def _items(value: str) -> list[str]:
+    """Split a list with commas into its items."""
     return [each.strip() for each in value.split(",")] if value else []
 
 
 def _is_date_style(value: str) -> bool:
-    """Tell whether it is a style, an order, or one of each."""
+    """Tell whether a value of `datestyle` is a style, an order, or one of each."""
     words = _items(value.lower())
     style_count = sum(word in _DATE_STYLES for word in words)
     order_count = sum(word in _DATE_ORDERS for word in words)
@@ -233,7 +260,7 @@ def _is_date_style(value: str) -> bool:
 
 @cache
 def _time_zones() -> frozenset[str]:
-    """The names that this machine knows. The guest checks its own list again."""
+    """Return the names of the time zones that this machine knows. The guest checks its own list again."""
     return frozenset({"UTC", *zoneinfo.available_timezones()} - {"localtime", "Factory"})
 
 
@@ -248,23 +275,35 @@ _TEXT_CHECKS: Final[dict[str, Callable[[str], bool]]] = {
 
 
 def _units(setting: Setting) -> dict[str, int]:
-    return next((each for each in (_BYTES, _MILLISECONDS) if setting.unit in each), {})
+    """Return the units that a setting's value may have, with their factors. Empty for a plain number."""
+    if setting.unit in _BYTES:
+        return _BYTES
+    if setting.unit in _MILLISECONDS:
+        return _MILLISECONDS
+    return {}
 
 
 def _parse_number(setting: Setting, value: str) -> float | None:
-    """In the setting's own unit."""
-    found, units = _NUMBER.fullmatch(value), _units(setting)
-    if found is None or (found[3] and found[3] not in units):
+    """Convert a value such as `64MB` to a number in the setting's own unit. None if the setting can't take it."""
+    found = _NUMBER.fullmatch(value)
+    if found is None:
         return None
-    if found[3]:
-        return float(found[1]) * units[found[3]] / units[setting.unit]
-    return None if found[2] and setting.type == "integer" else float(found[1])
+    number, fraction, unit = found.groups()
+    if unit:
+        units = _units(setting)
+        if unit not in units:
+            return None
+        return float(number) * units[unit] / units[setting.unit]
+    if fraction and setting.type == "integer":
+        return None
+    return float(number)
 
 
 def tuned(memory_mib: int, vcpus: int, size_bytes: int) -> dict[str, str]:
-    """The usual rules for a mixed load on solid-state disks. The log takes at most a tenth of the disk.
+    """Return the default settings for an instance of this size, by the usual rules for a mixed load on solid-state disks.
 
-    A replication slot whose reader has left holds back at most a fifth. Without that limit it would fill the disk.
+    The log takes at most a tenth of the disk. A replication slot whose reader has left holds back at most a fifth. Without
+    that limit it would fill the disk.
     """
     connection_count = min(max(memory_mib // 10, 50), 1000)
     wal_mib = min(max((size_bytes >> 20) // 10, 64), 8192)
@@ -287,36 +326,66 @@ def tuned(memory_mib: int, vcpus: int, size_bytes: int) -> dict[str, str]:
 
 
 def check_name(noun: str, name: str) -> None:
-    if not name or not name.isprintable() or name != name.strip() or len(name.encode()) > NAME_BYTES_MAX:
+    """Raise RequestError if this name of a `user` or `database` is malformed or reserved."""
+    is_clean = name.isprintable() and name == name.strip()
+    if not is_clean or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
         raise RequestError(
             f"a {noun}'s name has 1 to {NAME_BYTES_MAX} bytes, all printable, and no space at its ends; "
             f"{short(name)!r} does not"
         )
-    if name in _RESERVED[noun] or (noun == "user" and name.startswith(("pg_", "ringstead_owner_"))):
+    has_reserved_prefix = noun == "user" and name.startswith(("pg_", "ringstead_owner_"))
+    if name in _RESERVED[noun] or has_reserved_prefix:
         raise RequestError(f"PostgreSQL reserves the name {name!r}; choose another for the {noun}")
 
 
 def verifier(password: str, salt: bytes) -> str:
-    """SCRAM-SHA-256 (RFC 5802 and 7677), in the form of `pg_authid.rolpassword`."""
-    if not 0 < len(password) <= PASSWORD_CHARACTERS_MAX or any(
-        unicodedata.category(c) in ("Cc", "Cs") for c in password
-    ):
+    """Return a password's SCRAM-SHA-256 verifier (RFC 5802 and 7677), in the form of `pg_authid.rolpassword`.
+
+    Raises RequestError for a password that is empty or too long, or has a control character or a surrogate.
+    """
+    has_valid_length = 0 < len(password) <= PASSWORD_CHARACTERS_MAX
+    if not has_valid_length or any(unicodedata.category(each) in ("Cc", "Cs") for each in password):
         raise RequestError(f"a password has 1 to {PASSWORD_CHARACTERS_MAX} characters, and no control character")
     salted = hashlib.pbkdf2_hmac("sha256", _sasl_prepared(password).encode(), salt, SCRAM_ITERATIONS)
-    stored = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
-    texts = [base64.b64encode(each).decode() for each in (salt, stored, hmac.digest(salted, b"Server Key", "sha256"))]
-    return f"SCRAM-SHA-256${SCRAM_ITERATIONS}:{texts[0]}${texts[1]}:{texts[2]}"
+    client_key = hmac.digest(salted, b"Client Key", "sha256")
+    stored_key = hashlib.sha256(client_key).digest()
+    server_key = hmac.digest(salted, b"Server Key", "sha256")
+    return f"SCRAM-SHA-256${SCRAM_ITERATIONS}:{_base64(salt)}${_base64(stored_key)}:{_base64(server_key)}"
+
+
+def _base64(value: bytes) -> str:
+    return base64.b64encode(value).decode()
 
 
 def _sasl_prepared(password: str) -> str:
-    """SASLprep (RFC 4013) as in libpq, which checks before it normalizes, and takes a prohibited password as it is."""
-    mapped = "".join(" " if stringprep.in_table_c12(c) else "" if stringprep.in_table_b1(c) else c for c in password)
-    tables = ("a1", "c21_c22", "c3", "c4", "c5", "c6", "c7", "c8", "c9")
-    if not mapped or any(getattr(stringprep, f"in_table_{table}")(c) for table in tables for c in mapped):
-        return password
-    right_to_left = list(map(stringprep.in_table_d1, mapped))
-    if any(right_to_left) and (
-        any(map(stringprep.in_table_d2, mapped)) or not (right_to_left[0] and right_to_left[-1])
-    ):
+    """Normalize a password by SASLprep (RFC 4013), as libpq does.
+
+    libpq checks before it normalizes, and takes a prohibited password as it is.
+    """
+    mapped = "".join(map(_sasl_mapped, password))
+    if not mapped or any(map(_is_prohibited, mapped)) or _breaks_direction_rules(mapped):
         return password
     return unicodedata.normalize("NFKC", mapped)
+
+
+def _sasl_mapped(character: str) -> str:
+    """Return what SASLprep puts for a character: a plain space for another space, and nothing for an invisible one."""
+    if stringprep.in_table_c12(character):
+        return " "
+    if stringprep.in_table_b1(character):
+        return ""
+    return character
+
+
+def _is_prohibited(character: str) -> bool:
+    """Tell whether SASLprep prohibits a character, or it is unassigned."""
+    return any(in_table(character) for in_table in _PROHIBITED_TABLES)
+
+
+def _breaks_direction_rules(text: str) -> bool:
+    """Tell whether text with right-to-left characters also has left-to-right ones, or does not begin and end with them."""
+    right_to_left = [stringprep.in_table_d1(each) for each in text]
+    if not any(right_to_left):
+        return False
+    has_left_to_right = any(map(stringprep.in_table_d2, text))
+    return has_left_to_right or not right_to_left[0] or not right_to_left[-1]

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
+from ringstead_common.duration_text import rounded_duration
 from scheduler.answers.databases import DatabaseProblem
 from scheduler.leases.attempts import HELD
 from scheduler.managed_databases.guest_protocol import Phase
@@ -27,6 +28,7 @@ FULL_SHARE: Final = 0.85
 
 
 def is_healthy(record: DatabaseRecord, now_s: float) -> bool:
+    """Tell whether the guest has lately reported that PostgreSQL serves clients."""
     return record.report.phase == Phase.RUNNING and now_s - record.report.at_s < REPORT_AGE_S_MAX
 
 
@@ -36,10 +38,15 @@ def is_held(record: DatabaseRecord) -> bool:
 
 
 def used_share(record: DatabaseRecord) -> float:
-    return min(1.0, record.report.used_bytes / record.report.capacity_bytes) if record.report.capacity_bytes else 0.0
+    """Return how full the instance's disk is, from 0 to 1. It is 0 if the guest has not told."""
+    report = record.report
+    if not report.capacity_bytes:
+        return 0.0
+    return min(1.0, report.used_bytes / report.capacity_bytes)
 
 
 def problems_of(record: DatabaseRecord, repository: RepositoryRecord | None, now_s: float) -> Iterator[DatabaseProblem]:
+    """Yield what is wrong with an instance: a stuck change, an outage, its backups, its disk or its last test restore."""
     if is_held(record):
         yield DatabaseProblem("stuck", record.fault)
         return
@@ -52,15 +59,17 @@ def problems_of(record: DatabaseRecord, repository: RepositoryRecord | None, now
     if is_healthy(record, now_s):
         yield from _backup_problems(record, repository.latest_s if repository else 0.0, now_s)
     elif report.phase == Phase.RUNNING:
-        yield DatabaseProblem("down", f"no controller has looked at it for {_span(now_s - report.at_s)}; see its log")
+        unseen = rounded_duration(now_s - report.at_s, down=True)
+        yield DatabaseProblem("down", f"no controller has looked at it for {unseen}; see its log")
     elif now_s - report.since_s > DOWN_AFTER_S:
         reason = report.error or f"it is {report.phase}"
         advice = "see `ringstead database log`, or restart it"
-        yield DatabaseProblem("down", f"it has been down for {_span(now_s - report.since_s)}: {reason}; {advice}")
-    if (share := used_share(record)) >= FULL_SHARE:
-        yield DatabaseProblem(
-            "disk", f"its disk is {int(share * 100)} % full; grow it with `ringstead database resize`"
-        )
+        outage = rounded_duration(now_s - report.since_s, down=True)
+        yield DatabaseProblem("down", f"it has been down for {outage}: {reason}; {advice}")
+    share = used_share(record)
+    if share >= FULL_SHARE:
+        percent = int(share * 100)
+        yield DatabaseProblem("disk", f"its disk is {percent} % full; grow it with `ringstead database resize`")
     if record.last_test.at_s and not record.last_test.passed:
         result = "could not run" if record.last_test.passed is None else "failed"
         advice = "`ringstead database test` tries again"
@@ -68,34 +77,32 @@ def problems_of(record: DatabaseRecord, repository: RepositoryRecord | None, now
 
 
 def _backup_problems(record: DatabaseRecord, latest_s: float, now_s: float) -> Iterator[DatabaseProblem]:
+    """Yield what is wrong with a running instance's archive and backups. `latest_s` is its newest restorable moment."""
     report = record.report
     running_s = now_s - report.since_s
     if not latest_s:
         error = report.archive_error or report.backup_error
-        if running_s > (ARCHIVE_LAG_S_MAX if error else FIRST_BACKUP_S_MAX):
+        patience_s = ARCHIVE_LAG_S_MAX if error else FIRST_BACKUP_S_MAX
+        if running_s > patience_s:
             yield DatabaseProblem("archive", f"it has no backup yet: {error or 'the first one has not ended'}")
         return
-    if min(now_s - latest_s, running_s * 2) > ARCHIVE_LAG_S_MAX:  # after an outage it has some time to catch up
+    lag_s = now_s - latest_s
+    if min(lag_s, running_s * 2) > ARCHIVE_LAG_S_MAX:  # after an outage it has some time to catch up
+        lag = rounded_duration(lag_s, down=True)
         reason = report.archive_error or "check that the object store takes writes"
-        yield DatabaseProblem(
-            "archive", f"the last {_span(now_s - latest_s)} are not archived, and fill its disk: {reason}"
-        )
-    if report.holes and now_s - (hole := report.holes[-1]).last_s < HOLE_NEWS_S:
+        yield DatabaseProblem("archive", f"the last {lag} are not archived, and fill its disk: {reason}")
+    hole = report.holes[-1] if report.holes else None
+    if hole and now_s - hole.last_s < HOLE_NEWS_S:
         span = f"from {_utc_text(hole.first_s)} to {_utc_text(hole.last_s)}"
         advice = "a new base backup has repaired the later ones; check who or what has changed its bucket or clock"
         yield DatabaseProblem("backup", f"the moments {span} can't be restored, because {hole.reason}; {advice}")
-    age_s = now_s - max((each.ended_s for each in report.base_backups), default=report.since_s)
+    last_backup_s = max((each.ended_s for each in report.base_backups), default=report.since_s)
+    age_s = now_s - last_backup_s
     if age_s > (2 * record.backup_every_hours + 1) * 3600:
+        age = rounded_duration(age_s, down=True)
         reason = report.backup_error or "try `ringstead database backup create`"
-        yield DatabaseProblem("backup", f"it has had no base backup for {_span(age_s)}: {reason}")
+        yield DatabaseProblem("backup", f"it has had no base backup for {age}: {reason}")
 
 
 def _utc_text(time_s: float) -> str:
     return time.strftime("%F %T UTC", time.gmtime(time_s))
-
-
-def _span(seconds: float) -> str:
-    for unit, length_s in (("days", 86400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= 2 * length_s:
-            return f"{int(seconds // length_s)} {unit}"
-    return f"{int(seconds)} seconds"

@@ -22,6 +22,7 @@ CheckLease = Callable[[], Awaitable[None]]
 
 
 def bucket_of(instance_id: str) -> str:
+    """Return the name of the bucket for an instance's backups."""
     return f"database-{instance_id}"
 
 
@@ -33,13 +34,18 @@ class AccessKey:
 
 
 class Repositories(Protocol):
+    """The operations on the buckets that hold the instances' backups."""
+
     async def put(self, repository: RepositoryRecord, check_lease: CheckLease) -> None:
         """Create the bucket unless it exists, and store the description and its retention."""
         ...
 
     async def grant(self, project: str, instance_id: str, bucket: str, source: tuple[str, str] | None) -> AccessKey:
-        """The instance's key, which stays the same. From now on it writes the repository in `bucket`, unless that is
-        empty, and reads `source`, which is a bucket and a view. It can do nothing else."""
+        """Set what the instance's access key may do, and return the key, which stays the same.
+
+        From now on it writes the repository in `bucket`, unless that is empty, and reads `source`, which is a bucket and a
+        view. It can do nothing else.
+        """
         ...
 
     async def revoke(self, project: str, instance_id: str) -> None:
@@ -47,11 +53,11 @@ class Repositories(Protocol):
         ...
 
     async def moments(self, repository: RepositoryRecord) -> tuple[float, float]:
-        """The earliest and the latest restorable moment; zeros if there is none."""
+        """Return the earliest and the latest restorable moment, or zeros if there is none."""
         ...
 
     async def view(self, repository: RepositoryRecord, moment_s: float | None) -> str:
-        """The path in the bucket from which that moment is restored; with None, the repository as it is now.
+        """Return the path in the bucket from which that moment is restored; with None, that of the repository as it is now.
 
         NOT_FOUND if the moment is not restorable.
         """
@@ -70,14 +76,17 @@ class Repositories(Protocol):
         ...
 
     async def purge(self, repository: RepositoryRecord, check_lease: CheckLease) -> bool:
-        """Delete some of the bucket, if the description in it says that the instance was deleted and the retention has
-        ended by the time of a majority. Returns whether the bucket is gone. CONFLICT if it has to stay."""
+        """Delete some of an expired repository's bucket. Returns whether the bucket is gone. CONFLICT if it has to stay.
+
+        It has expired if the description in it says that the instance was deleted, and the retention has ended by the time
+        of a majority.
+        """
         ...
 
     async def give_up(self, repository: RepositoryRecord) -> None:
-        """From now on it has no moments, and `purge` deletes it whatever its description says."""
+        """Abandon a repository: it has no moments any more, and `purge` deletes it whatever its description says."""
         ...
 
     async def find(self, project: str) -> list[RepositoryRecord]:
-        """The repositories and replicas among the buckets of a project, or of all. A replica's content is untrusted."""
+        """Return the repositories and replicas in the buckets of a project, or of all. Don't trust a replica's content."""
         ...

@@ -20,6 +20,7 @@ from dataclasses import replace
 from threading import Condition, Event, Thread
 from typing import Any, Final
 
+from ringstead_common.waiting import Backoff
 from scheduler.managed_databases.daemon import wire
 from scheduler.managed_databases.daemon.clock import Clock
 from scheduler.managed_databases.daemon.errors import GuestError
@@ -135,13 +136,14 @@ class Instance:
 
     def _repeat(self, step: Callable[[], None], wake: Event) -> None:
         """Run a step for ever: every few seconds, or when `wake` is set. While it fails, log that and back off."""
-        delay_s = POLL_S
+        backoff = Backoff(2 * POLL_S, RETRY_S_MAX)
         last_error = ""
         while True:
             wake.clear()
             try:
                 self._machine.check_not_stopping()
                 step()
+                backoff.reset()
                 delay_s = POLL_S
                 last_error = ""
             except Exception as error:  # whatever it is, the instance must stay supervised
@@ -149,7 +151,7 @@ class Instance:
                 if self._is_mounted and is_new and not self._machine.stopping.is_set():
                     last_error = str(error)
                     self._log.write(last_error)
-                delay_s = min(2 * delay_s, RETRY_S_MAX)
+                delay_s = backoff.next_s()
             wake.wait(delay_s)
 
     def _update_status(self, **changes: Any) -> None:

@@ -157,10 +157,10 @@ class Volume:
         return capacity, min(capacity, used)
 
     def keep_reserve(self, *, is_starting: bool = False) -> None:
-        """Keep a file that reserves space. Release half of it when the disk is full, and take that back when there is room.
+        """Keep a file that reserves space. Release half of it when the disk is full, and take that back later.
 
-        The first half lets archiving go on. Clients can fill it too, and crash the engine. So the other half is released only
-        with `is_starting`, for the engine's recovery.
+        The first half lets archiving go on. Clients can fill it too, and crash the engine. So the other half is released
+        only with `is_starting`, for the engine's recovery.
         """
         capacity, available = self._space()
         whole = _reserve_bytes(capacity)

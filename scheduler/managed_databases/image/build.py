@@ -30,7 +30,10 @@ DAEMON: Final = (
     "scheduler/managed_databases/daemon/**/*.py",
     "scheduler/managed_databases/guest_protocol.py",
     "scheduler/answers/database_contents.py",
+    "ringstead_common/control_characters.py",
+    "ringstead_common/waiting.py",
 )
+"""The files that the guest gets: the daemon, and all that it imports beyond the standard library."""
 PACKAGES: Final = ("pgbackrest", "netcat-openbsd", "tzdata", "libc-bin", "locales-all")
 PGVECTOR_SINCE: Final = 17
 """Debian has no package of it for an earlier major version."""
@@ -66,7 +69,10 @@ _UNUSED_BY_DAEMON: Final = shutil.ignore_patterns(
 def build(
     target: Path, report: Callable[[str], None] = lambda step: None, major: str = "", postgis: bool = False
 ) -> str:
-    """Writes the image as a qcow2 file, and returns PostgreSQL's version, such as `15.18`. `report` is told each step."""
+    """Write the image as a qcow2 file, and return PostgreSQL's version, such as `15.18`. `report` is told each step.
+
+    `major` is the version of PostgreSQL; by default that of this machine's Debian release. Raises BuildError.
+    """
     demo.check_machine("database image", "build it on such a machine, and import it with --file")
     with tempfile.TemporaryDirectory(prefix="ringstead-database-") as name:
         scratch = Path(name)
@@ -75,8 +81,10 @@ def build(
         own = _dependency(apt, "postgresql", r"postgresql-(\d+)")
         if major not in ("", own):
             if major not in RELEASES:
-                raise BuildError(f"PostgreSQL {major} can't be built; choose {' or '.join(sorted({own, *RELEASES}))}")
-            apt, own = packages.other_release(RELEASES[major], scratch / "apt"), major
+                choices = " or ".join(sorted({own, *RELEASES}))
+                raise BuildError(f"PostgreSQL {major} can't be built; choose {choices}")
+            apt = packages.other_release(RELEASES[major], scratch / "apt")
+            own = major
         python = _dependency(apt, "python3-minimal", r"(python3\.\d+)-minimal")
         wanted = {*demo.GUEST_PACKAGES, *demo.TOOL_PACKAGES, *PACKAGES} - {"dropbear-bin", "openssh-client"}
         wanted |= {f"postgresql-{own}", f"postgresql-client-{own}", f"{python}-minimal", f"lib{python}-stdlib"}
@@ -84,26 +92,29 @@ def build(
         wanted |= _optional_packages(apt, own, extensions)
         archives = packages.download(sorted(wanted), scratch, apt)
         report(f"unpacking {len(archives)} packages")
-        tree, root = Unpacked.of(archives, scratch / "packages"), scratch / "root"
+        tree = Unpacked.of(archives, scratch / "packages")
+        root = scratch / "root"
         report("writing the disk")
         _fill_root(tree, root)
         if postgis:
             _add_postgis(tree, root)
         _add_postgresql(tree, root)
         _add_daemon(tree, root, python)
-        size_mib = sum(path.lstat().st_size + 4096 for path in root.rglob("*")) // demo.MIB + SPARE_MIB
+        content_bytes = sum(path.lstat().st_size + 4096 for path in root.rglob("*"))
+        size_mib = content_bytes // demo.MIB + SPARE_MIB
         label = Features(extensions, _version(scratch, "libc6")).label()
         demo.write_disk(tree, root, target, size_mib * demo.MIB, bytes_per_inode=16384, label=label)
         return _version(scratch, f"postgresql-{own}")
 
 
 def _version(folder: Path, package: str) -> str:
-    """The version of a downloaded package, without Debian's revision."""
+    """Return the version of a downloaded package, without Debian's revision."""
     (archive,) = folder.glob(f"{package}_*.deb")
     return archive.name.split("_")[1].partition("-")[0]
 
 
 def _extensions(major: str, postgis: bool) -> tuple[str, ...]:
+    """Return the extensions beyond contrib that this image gets."""
     found = [POSTGIS] if postgis else []
     if int(major) >= PGVECTOR_SINCE:
         found.append(PGVECTOR)
@@ -111,6 +122,7 @@ def _extensions(major: str, postgis: bool) -> tuple[str, ...]:
 
 
 def _optional_packages(apt: list[str], major: str, extensions: tuple[str, ...]) -> set[str]:
+    """Return the Debian packages of these extensions, and that of old time zone names if the release has it."""
     wanted = set()
     if POSTGIS in extensions:
         wanted |= {f"postgresql-{major}-postgis-3", f"postgresql-{major}-postgis-3-scripts", "proj-data", "gdal-data"}
@@ -123,13 +135,19 @@ def _optional_packages(apt: list[str], major: str, extensions: tuple[str, ...]) 
 
 
 def _dependency(apt: list[str], package: str, pattern: str) -> str:
-    found = re.search(f"Depends: {pattern}", run("apt-cache", "depends", "--important", *apt, package).decode())
+    """Find the dependency of a Debian package that matches `pattern`, and return the pattern's group.
+
+    `apt` are the options that select a release.
+    """
+    dependencies = run("apt-cache", "depends", "--important", *apt, package).decode()
+    found = re.search(f"Depends: {pattern}", dependencies)
     if found is None:
         raise BuildError(f"apt does not know the package {package}; run `sudo apt-get update` and try again")
     return found[1]
 
 
 def _fill_root(tree: Unpacked, root: Path) -> None:
+    """Write the base system into the root folder: programs, accounts, and the scripts that start and stop the daemon."""
     demo.make_system(tree, root, PROGRAMS)
     (root / "volume").mkdir()
     (root / "etc/passwd").write_text(
@@ -143,6 +161,7 @@ def _fill_root(tree: Unpacked, root: Path) -> None:
 
 
 def _add_postgresql(tree: Unpacked, root: Path) -> None:
+    """Copy PostgreSQL into the root folder, with its libraries, locales and time zones."""
     for folder in _ENGINE_FOLDERS:
         shutil.copytree(tree.root / folder, root / folder, ignore=_UNUSED_BY_ENGINE, symlinks=True)
     for pattern in ("*/bin/*", "*/lib/*.so"):
@@ -151,7 +170,7 @@ def _add_postgresql(tree: Unpacked, root: Path) -> None:
 
 
 def _add_postgis(tree: Unpacked, root: Path) -> None:
-    """Adds its data, and does in the tree what the packages' scripts and the loader's cache would do."""
+    """Copy the data of PostGIS into the root folder, and do in the tree what its install scripts and ldconfig would do."""
     for folder in ("usr/share/proj", "usr/share/gdal"):
         shutil.copytree(tree.root / folder, root / folder, symlinks=True)
     for control in list(tree.root.glob("usr/share/postgresql/*/extension/*-3.control")):
@@ -162,9 +181,12 @@ def _add_postgis(tree: Unpacked, root: Path) -> None:
 
 
 def _add_daemon(tree: Unpacked, root: Path, python: str) -> None:
+    """Copy Python and the daemon into the root folder, and compile them."""
     library = root / "usr/lib" / python
     shutil.copytree(tree.root / "usr/lib" / python, library, ignore=_UNUSED_BY_DAEMON, symlinks=True)
-    _add_libraries(tree, root, Path(shutil.copy(tree.program(python), root / "usr/bin/python3")))
+    interpreter = root / "usr/bin/python3"
+    shutil.copy(tree.program(python), interpreter)
+    _add_libraries(tree, root, interpreter)
     copy_daemon(library)
     # Compiling at each boot would take many seconds under emulation.
     tree.run(
@@ -173,20 +195,24 @@ def _add_daemon(tree: Unpacked, root: Path, python: str) -> None:
 
 
 def copy_daemon(folder: Path) -> None:
-    for source in (file for pattern in DAEMON for file in SOURCES.glob(pattern)):
-        copy = folder / source.relative_to(SOURCES)
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(source, copy)
+    """Copy the daemon's source files into a folder on Python's path."""
+    for pattern in DAEMON:
+        for source in SOURCES.glob(pattern):
+            copy = folder / source.relative_to(SOURCES)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(source, copy)
 
 
 def _add_libraries(tree: Unpacked, root: Path, file: Path) -> None:
+    """Copy the shared libraries that a program or library needs into the root folder."""
     for library in tree.libraries(file):
         if not (root / LIBRARIES / library.name).exists():
             shutil.copy(library, root / LIBRARIES)
 
 
 if __name__ == "__main__":
-    chosen, _, option = "".join(sys.argv[2:3]).partition("-")
+    variant = sys.argv[2] if len(sys.argv) > 2 else ""
+    chosen, _, option = variant.partition("-")
     try:
         print(build(Path(sys.argv[1]), print, chosen, postgis=option == POSTGIS))
     except BuildError as error:

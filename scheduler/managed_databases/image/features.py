@@ -30,33 +30,39 @@ _MAGIC: Final = b"ringstead database image 1\n"
 
 @dataclass(frozen=True, slots=True)
 class Features:
-    """`extensions` are those beyond contrib, sorted. `libc` is a version such as `2.36`; empty if it is not known."""
+    """The extensions and the C library that an image has, or that data needs.
+
+    `extensions` are those beyond contrib, sorted. `libc` is a version such as `2.36`; empty if it is not known.
+    """
 
     extensions: tuple[str, ...] = ()
     libc: str = ""
 
     @classmethod
     def of(cls, properties: Mapping[str, str]) -> Features:
+        """Read the features from an image's properties."""
         names = properties.get(EXTENSIONS_PROPERTY, "").replace(",", " ").split()
         return cls(tuple(sorted(names)), properties.get(LIBC_PROPERTY, ""))
 
     def properties(self) -> dict[str, str]:
+        """Return the features as an image's properties, without the empty ones."""
         found = {EXTENSIONS_PROPERTY: ",".join(self.extensions), LIBC_PROPERTY: self.libc}
         return {name: value for name, value in found.items() if value}
 
     def joined(self, later: Features) -> Features:
-        """What data needs that has been on both images."""
+        """Return what data needs that has been on this image and then on the later one."""
         extensions = sorted({*self.extensions, *later.extensions})
         return Features(tuple(extensions), self.libc or later.libc)
 
     def lacks(self, needed: Features) -> list[str]:
-        """Names what data with these needs would miss here."""
+        """Return, in words, each needed feature that this image lacks."""
         missing = [f"the extension {name}" for name in needed.extensions if name not in self.extensions]
         if needed.libc not in ("", self.libc):
             missing.append(f"the sort order of glibc {needed.libc}")
         return missing
 
     def label(self) -> bytes:
+        """Return the sector that carries the features on the image's disk."""
         text = _MAGIC + json.dumps(self.properties()).encode()
         return text.ljust(SECTOR_BYTES, b"\0")
 
@@ -65,7 +71,10 @@ NO_FEATURES: Final = Features()
 
 
 def read_features(file: Path) -> Features:
-    """Reads the label of a qcow2 file. An image from an earlier release has none, and no features. OSError."""
+    """Read the features from the label of a qcow2 file. Raises OSError if the file or its label can't be read.
+
+    An image from an earlier release has no label, and no features.
+    """
     if shutil.which("qemu-img") is None:
         raise OSError(f"reading {file} needs qemu-img; install the package qemu-utils or qemu-img")
     with tempfile.TemporaryDirectory() as folder:

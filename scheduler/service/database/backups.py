@@ -20,17 +20,19 @@ from scheduler.transactions.operations import TransactionContext
 @handles(CreateDatabaseBackup)
 @repeatable(DatabaseBackupRecord)
 async def create_backup(request: CreateDatabaseBackup, context: Context) -> DatabaseBackupRecord:
+    """Record a named backup of an instance, for the engine to take."""
+
     def create(transaction: TransactionContext) -> DatabaseBackupRecord:
         instance = built_instance(transaction.connection, request.instance, request.project, lock=True)
         backup = DatabaseBackupRecord(
-            request.id,
-            request.name,
-            request.project,
-            instance.id,
-            DatabaseBackupState.BUILDING,
-            transaction.now_s,
-            instance.engine,
-            instance.version,
+            id=request.id,
+            name=request.name,
+            project=request.project,
+            instance_id=instance.id,
+            state=DatabaseBackupState.BUILDING,
+            created_s=transaction.now_s,
+            engine=instance.engine,
+            version=instance.version,
             description=check_description(request.description),
             parent_id=_parent_id(transaction.connection, request, instance),
         )
@@ -42,17 +44,21 @@ async def create_backup(request: CreateDatabaseBackup, context: Context) -> Data
 
 
 def _parent_id(connection: Connection, request: CreateDatabaseBackup, instance: DatabaseRecord) -> str:
+    """Return the id of an incremental backup's parent: the one that is named, or else the newest. Empty for a full one."""
     own = store.all_of(connection, DatabaseBackupRecord, instance_id=instance.id, state=DatabaseBackupState.COMPLETED)
     if request.parent:
         parent = references.owned(connection, DatabaseBackupRecord, request.parent, request.project)
         if parent not in own:
             raise RequestError(f"backup {parent.name} is not a completed backup of {instance.name}")
         return parent.id
-    return max(own, key=lambda each: each.moment_s).id if own and request.is_incremental else ""
+    if own and request.is_incremental:
+        return max(own, key=lambda each: each.moment_s).id
+    return ""
 
 
 @handles(ListDatabaseBackups)
 async def list_backups(request: ListDatabaseBackups, context: Context) -> tuple[DatabaseBackupRecord, ...]:
+    """Return the named backups that the caller may see, the newest first."""
     where = {"project": request.project, "instance_id": request.instance_id, "id": request.id}
     found = await context.read(lambda connection: store.filtered(connection, DatabaseBackupRecord, **where))
     return context.visible("database-backup", sorted(found, key=lambda each: -each.created_s))
@@ -60,6 +66,8 @@ async def list_backups(request: ListDatabaseBackups, context: Context) -> tuple[
 
 @handles(DeleteDatabaseBackup)
 async def delete_backup(request: DeleteDatabaseBackup, context: Context) -> DatabaseBackupRecord:
+    """Delete a named backup's record. Its data stays in the repository until the retention ends."""
+
     def delete(transaction: TransactionContext) -> DatabaseBackupRecord:
         backup = references.owned(
             transaction.connection, DatabaseBackupRecord, request.name, request.project, lock=True

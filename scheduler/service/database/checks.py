@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
@@ -27,11 +28,12 @@ from scheduler.requests.servers import CheckRoom
 from scheduler.service.service import Context
 from scheduler.transactions import references
 
+MIB: Final = 1 << 20
 MEMORY_MIB_MIN: Final = 512
 SIZE_BYTES_MIN: Final = 1 << 30
 ALLOWED_MAX: Final = 100
 ADDED_MAX: Final = 100
-"""The users, and the databases, in one request."""
+"""The most users, and the most databases, in one request."""
 SCHEDULE: Final = {
     "retention_days": (1, 35, "backups are kept for {} to {} days"),
     "backup_every_hours": (1, 168, "base backups are taken every {} to {} hours"),
@@ -40,7 +42,7 @@ SCHEDULE: Final = {
 
 
 def repositories_of(context: Context) -> Repositories:
-    """ServiceError in a cloud that can have no databases."""
+    """Return the store of the instances' backups. Raises ServiceError in a cloud that can have no databases."""
     repositories = context.service.databases.repositories
     if not any(program_verbs(link.hypervisor) for link in context.pools.links.values()):
         problem = "need libvirt hosts, and this cloud has none; see docs/operation/libvirt-hosts.md"
@@ -54,6 +56,7 @@ def repositories_of(context: Context) -> Repositories:
 
 
 def checked_flavor(connection: Connection, name: str, project: str) -> FlavorRecord:
+    """Return the flavor of this name, if it has enough memory for a database."""
     flavor = references.find_flavor(connection, name, project)
     if flavor.memory_mib < MEMORY_MIB_MIN:
         raise RequestError(
@@ -63,63 +66,80 @@ def checked_flavor(connection: Connection, name: str, project: str) -> FlavorRec
 
 
 def checked_size(size_bytes: int) -> int:
+    """Return a disk's size rounded up to whole MiB, if it is within the limits."""
     if size_bytes < SIZE_BYTES_MIN:
         raise RequestError("a database needs a disk of at least 1 GiB")
-    return -(-check_disk_bytes(size_bytes) >> 20) << 20
+    size_mib = (check_disk_bytes(size_bytes) + MIB - 1) // MIB
+    return size_mib * MIB
 
 
 def checked_size_max(size_bytes_max: int, size_bytes: int) -> int:
-    if size_bytes_max and checked_size(size_bytes_max) < size_bytes:
+    """Return the limit of a disk's growth in whole MiB, if it is not below the disk's size. 0 means no growth."""
+    if not size_bytes_max:
+        return 0
+    rounded = checked_size(size_bytes_max)
+    if rounded < size_bytes:
         raise RequestError(f"the disk has {size_bytes >> 20:,} MiB, so the limit of its growth can't be below that")
-    return size_bytes_max and checked_size(size_bytes_max)
+    return rounded
 
 
 def checked_schedule(request: object) -> dict[str, int]:
-    """The fields of the schedule that a request gives."""
-    given = {name: value for name in SCHEDULE if (value := getattr(request, name)) is not None}
-    for name, value in given.items():
-        low, high, text = SCHEDULE[name]
+    """Return those fields of SCHEDULE that a request gives, if each is within its range."""
+    given = {}
+    for name, (low, high, text) in SCHEDULE.items():
+        value = getattr(request, name)
+        if value is None:
+            continue
         if not low <= value <= high:
             raise RequestError(f"{text.format(low, high)}; {short(str(value))} is outside that")
+        given[name] = value
     return given
 
 
 def checked_allowed(connection: Connection, names: Sequence[str], project: str) -> tuple[str, ...]:
-    """CIDRs, from CIDRs, addresses and networks."""
+    """Turn CIDRs, addresses and names of networks into the CIDRs that may connect, without duplicates."""
     found: dict[str, None] = {}
-    for name in (each.strip() for each in names[: ALLOWED_MAX + 1]):
-        try:
-            found[str(ip_network(name.partition("%")[0], strict=False))] = None
-        except ValueError:
-            try:
-                network = references.find_network(connection, name, project)
-            except store.NoSuchRecord:
-                raise RequestError(
-                    f"{short(name)!r} is not an address, a CIDR or a network of project {project}"
-                ) from None
-            found |= dict.fromkeys(each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id))
+    for name in names[: ALLOWED_MAX + 1]:
+        found |= dict.fromkeys(_cidrs_of(connection, name.strip(), project))
     if max(len(names), len(found)) > ALLOWED_MAX:
         raise RequestError(f"an instance lets in at most {ALLOWED_MAX} CIDRs")
     return tuple(found)
 
 
+def _cidrs_of(connection: Connection, name: str, project: str) -> list[str]:
+    """Return an address or CIDR in its normal form, or else the CIDRs of the network with this name."""
+    without_scope = name.partition("%")[0]
+    with suppress(ValueError):
+        return [str(ip_network(without_scope, strict=False))]
+    try:
+        network = references.find_network(connection, name, project)
+    except store.NoSuchRecord:
+        raise RequestError(f"{short(name)!r} is not an address, a CIDR or a network of project {project}") from None
+    return [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
+
+
 def checked_settings(
     engine: DatabaseEngine, present: Mapping[str, str], changes: Mapping[str, str | None], memory_mib: int = 0
 ) -> dict[str, str]:
-    """The settings after these changes. None removes one."""
+    """Check changes of settings, and return the present settings with them. None removes a setting."""
     for name, value in changes.items():
-        if value is not None or name not in (each.name for each in engine.settings):
-            engine.check_setting(name, (value or "").strip(), memory_mib)
-    return {name: value.strip() for name, value in {**present, **changes}.items() if value is not None}
+        if value is not None:
+            engine.check_setting(name, value.strip(), memory_mib)
+        elif all(each.name != name for each in engine.settings):
+            engine.check_setting(name, "", memory_mib)  # refuses the unknown name
+    merged = {**present, **changes}
+    return {name: value.strip() for name, value in merged.items() if value is not None}
 
 
 def configuration_id(connection: Connection, name: str, project: str) -> str:
-    """It stays until the transaction ends. Empty for no name."""
-    return name and references.owned(connection, DatabaseConfigurationRecord, name, project, lock=True).id
+    """Return the id of a configuration, and lock it until the transaction ends. Empty for an empty name."""
+    if not name:
+        return ""
+    return references.owned(connection, DatabaseConfigurationRecord, name, project, lock=True).id
 
 
 def public_network_id(connection: Connection, subnet_id: str) -> str:
-    """The external network of a router on this subnet."""
+    """Return the id of the external network that a router connects this subnet to."""
     port_ids = [each.owner_id for each in store.all_of(connection, AddressRecord, subnet_id=subnet_id)]
     owners = {port.server_id for port in store.find_all(connection, PortRecord, port_ids)}
     for router in sorted(store.find_all(connection, RouterRecord, owners), key=lambda each: each.id):
@@ -128,15 +148,15 @@ def public_network_id(connection: Connection, subnet_id: str) -> str:
     raise RequestError("a public address needs a router between the instance's subnet and an external network")
 
 
-async def checked_additions(engine: DatabaseEngine, databases: Sequence[LogicalDatabase], users: Sequence[NewUser]) -> Add:
-    """What the guest is told. The passwords end here."""
-    for noun, names in (("database", [each.name for each in databases]), ("user", [each.name for each in users])):
-        if len(names) > ADDED_MAX or len({*names}) < len(names):
-            raise RequestError(f"one request adds at most {ADDED_MAX} {noun}s, each with another name")
-        for name in names:
-            engine.check_name(noun, name)
+async def checked_additions(
+    engine: DatabaseEngine, databases: Sequence[LogicalDatabase], users: Sequence[NewUser]
+) -> Add:
+    """Check new databases and users, and return the guest's call that adds them. It has verifiers, and no passwords."""
+    _check_new_names(engine, "database", [each.name for each in databases])
+    _check_new_names(engine, "user", [each.name for each in users])
     for each in databases:
-        if len(text := each.encoding + each.collation) > 100 or not text.isprintable():
+        text = each.encoding + each.collation
+        if len(text) > 100 or not text.isprintable():
             raise RequestError(f"the encoding or collation of database {each.name} is not a name")
     logins = []
     for user in users:
@@ -146,7 +166,16 @@ async def checked_additions(engine: DatabaseEngine, databases: Sequence[LogicalD
     return Add(tuple(databases), tuple(logins))
 
 
+def _check_new_names(engine: DatabaseEngine, noun: str, names: Sequence[str]) -> None:
+    """Refuse names of new users or databases that are too many, repeated, malformed or reserved."""
+    if len(names) > ADDED_MAX or len(set(names)) < len(names):
+        raise RequestError(f"one request adds at most {ADDED_MAX} {noun}s, each with another name")
+    for name in names:
+        engine.check_name(noun, name)
+
+
 def check_databases(engine: DatabaseEngine, names: Sequence[str]) -> None:
+    """Refuse names of a user's databases that are too many, malformed or reserved."""
     if len(names) > ADDED_MAX:
         raise RequestError(f"one request names at most {ADDED_MAX} databases for a user")
     for name in names:
@@ -154,11 +183,12 @@ def check_databases(engine: DatabaseEngine, names: Sequence[str]) -> None:
 
 
 def new_verifier(engine: DatabaseEngine, password: str) -> str:
+    """Return what the guest stores for a password, with a random salt."""
     return engine.verifier(password, os.urandom(16))
 
 
 async def check_room(context: Context, project: str, needs: Sequence[Need], **counts: int) -> None:
-    """Refuse at once what would fail for a quota or for room. ServiceError."""
+    """Raise ServiceError if these needs and counts would exceed a quota of the project, or the room on the hosts."""
     for shortage in await context.handle(CheckRoom(project, tuple(needs), counts)):
         is_quota = shortage.quota or shortage.text.startswith("the quota")
         raise ServiceError(ErrorKind.QUOTA if is_quota else ErrorKind.CAPACITY, shortage.text)

@@ -25,6 +25,7 @@ from scheduler.transactions.operations import InUse, TransactionContext, check_n
 
 
 def _details(connection: Connection, record: Configuration) -> ConfigurationDetails:
+    """Return a configuration with the instances that use it."""
     users = store.all_of(connection, DatabaseRecord, configuration_id=record.id)
     return ConfigurationDetails(record, tuple((each.id, displayed(each)) for each in users))
 
@@ -32,13 +33,22 @@ def _details(connection: Connection, record: Configuration) -> ConfigurationDeta
 @handles(requests.CreateDatabaseConfiguration)
 @repeatable(Configuration, lambda transaction, record: _details(transaction.connection, record))
 async def create_configuration(request: requests.CreateDatabaseConfiguration, context: Context) -> ConfigurationDetails:
+    """Check the settings of a new configuration, and store it."""
+
     def create(transaction: TransactionContext) -> ConfigurationDetails:
-        datastore, now_s = find_datastore(transaction.connection, request.engine, request.version), transaction.now_s
-        record = Configuration(
-            request.id, request.name, request.project, datastore.engine, datastore.version, now_s, now_s
-        )
+        datastore = find_datastore(transaction.connection, request.engine, request.version)
         settings = checked_settings(ENGINES[datastore.engine], {}, request.settings)
-        record = replace(record, description=check_description(request.description), settings=settings)
+        record = Configuration(
+            id=request.id,
+            name=request.name,
+            project=request.project,
+            engine=datastore.engine,
+            version=datastore.version,
+            created_s=transaction.now_s,
+            changed_s=transaction.now_s,
+            description=check_description(request.description),
+            settings=settings,
+        )
         return ConfigurationDetails(add_record(transaction, record, any_name=request.any_name))
 
     return await context.request(create)
@@ -48,6 +58,8 @@ async def create_configuration(request: requests.CreateDatabaseConfiguration, co
 async def list_configurations(
     request: requests.ListDatabaseConfigurations, context: Context
 ) -> tuple[ConfigurationDetails, ...]:
+    """Return the configurations that the caller may see, each with its instances."""
+
     def read(connection: Connection) -> tuple[ConfigurationDetails, ...]:
         found = store.of_project(connection, Configuration, request.project, request.id)
         return tuple(_details(connection, each) for each in context.visible("database-configuration", found))
@@ -57,12 +69,13 @@ async def list_configurations(
 
 @handles(requests.UpdateDatabaseConfiguration)
 async def update_configuration(request: requests.UpdateDatabaseConfiguration, context: Context) -> ConfigurationDetails:
+    """Change a configuration. If its settings change, the engine applies them to each of its instances."""
+
     def update(transaction: TransactionContext) -> ConfigurationDetails:
         connection = transaction.connection
         record = references.owned(connection, Configuration, request.name, request.project, lock=True)
-        settings = checked_settings(
-            ENGINES[record.engine], {} if request.replaces else record.settings, request.settings
-        )
+        kept = {} if request.replaces else record.settings
+        settings = checked_settings(ENGINES[record.engine], kept, request.settings)
         changes: dict[str, Any] = {"settings": settings, "changed_s": transaction.now_s}
         if request.description is not None:
             changes["description"] = check_description(request.description)
@@ -71,9 +84,10 @@ async def update_configuration(request: requests.UpdateDatabaseConfiguration, co
             changes |= names_for(connection, Configuration, record.id, name, project=record.project)
         store.change(connection, Configuration, record.id, **changes)
         details = _details(connection, replace(record, **changes))
-        for key, _ in details.instances if settings != record.settings else ():
-            instance = store.get(connection, DatabaseRecord, key, lock=True)
-            ask_for(transaction, instance, fault=instance.fault)
+        if settings != record.settings:
+            for instance_id, _ in details.instances:
+                instance = store.get(connection, DatabaseRecord, instance_id, lock=True)
+                ask_for(transaction, instance, fault=instance.fault)
         return details
 
     answer = await context.request(update)
@@ -83,10 +97,13 @@ async def update_configuration(request: requests.UpdateDatabaseConfiguration, co
 
 @handles(requests.DeleteDatabaseConfiguration)
 async def delete_configuration(request: requests.DeleteDatabaseConfiguration, context: Context) -> ConfigurationDetails:
+    """Delete a configuration. Raises InUse if an instance uses it."""
+
     def delete(transaction: TransactionContext) -> ConfigurationDetails:
         record = references.owned(transaction.connection, Configuration, request.name, request.project, lock=True)
         details = _details(transaction.connection, record)
-        for _, name in details.instances:
+        if details.instances:
+            _, name = details.instances[0]
             raise InUse(f"database instance {name} uses configuration {record.name}; detach it first")
         store.remove(transaction.connection, Configuration, record.id)
         return details

@@ -29,11 +29,13 @@ _READS: Final = (guest.ReadLog, guest.ListUsers, guest.ListDatabases)
 
 
 async def _instance_and_engine(request: InProject[Any], context: Context) -> tuple[DatabaseRecord, DatabaseEngine]:
+    """Return the record and the engine of the request's instance, which must be built."""
     record = await context.read(lambda connection: built_instance(connection, request.name, request.project))
     return record, ENGINES[record.engine]
 
 
 async def _call(context: Context, record: DatabaseRecord, call: guest.GuestCall[A]) -> A:
+    """Send a call to the instance's guest. If a change gets no answer, the error warns that it may still take effect."""
     server = await context.read(lambda connection: store.find(connection, ServerRecord, record.server_id))
     try:
         return await call_guest(context.pools, server, call)
@@ -47,9 +49,12 @@ async def _call(context: Context, record: DatabaseRecord, call: guest.GuestCall[
 
 @handles(ShowDatabaseLog)
 async def show_log(request: ShowDatabaseLog, context: Context) -> str:
+    """Return the last lines of an instance's log. That works also while it is being built or deleted."""
     if not 1 <= request.line_count <= LOG_LINES_MAX:
         raise RequestError(f"ask for 1 to {LOG_LINES_MAX} lines of the log")
-    record = await context.read(lambda c: references.owned(c, DatabaseRecord, request.name, request.project))
+    record = await context.read(
+        lambda connection: references.owned(connection, DatabaseRecord, request.name, request.project)
+    )
     return await _call(context, record, guest.ReadLog(request.line_count))
 
 
@@ -62,19 +67,20 @@ async def list_users(request: requests.ListDatabaseUsers, context: Context) -> t
 @handles(requests.AddDatabaseUsers)
 async def add_users(request: requests.AddDatabaseUsers, context: Context) -> None:
     record, engine = await _instance_and_engine(request, context)
-    await _call(context, record, await checks.checked_additions(engine, (), request.users))
+    call = await checks.checked_additions(engine, (), request.users)
+    await _call(context, record, call)
 
 
 @handles(requests.UpdateDatabaseUser)
 async def update_user(request: requests.UpdateDatabaseUser, context: Context) -> None:
+    """Have the guest change a user's password, name or databases."""
     record, engine = await _instance_and_engine(request, context)
     for name in (request.user, request.new_user or request.user):
         engine.check_name("user", name)
     checks.check_databases(engine, (*request.granted, *request.revoked))
-    verifier = request.password and checks.new_verifier(engine, request.password)
-    await _call(
-        context, record, guest.ChangeUser(request.user, verifier, request.new_user, request.granted, request.revoked)
-    )
+    verifier = checks.new_verifier(engine, request.password) if request.password else ""
+    call = guest.ChangeUser(request.user, verifier, request.new_user, request.granted, request.revoked)
+    await _call(context, record, call)
 
 
 @handles(requests.DeleteDatabaseUser)
@@ -86,18 +92,22 @@ async def delete_user(request: requests.DeleteDatabaseUser, context: Context) ->
 
 @handles(requests.ListLogicalDatabases)
 async def list_logical(request: requests.ListLogicalDatabases, context: Context) -> tuple[LogicalDatabase, ...]:
+    """Return the databases inside an instance, as its guest lists them."""
     record, _ = await _instance_and_engine(request, context)
     return await _call(context, record, guest.ListDatabases())
 
 
 @handles(requests.AddLogicalDatabases)
 async def add_logical(request: requests.AddLogicalDatabases, context: Context) -> None:
+    """Have the guest create databases inside an instance."""
     record, engine = await _instance_and_engine(request, context)
-    await _call(context, record, await checks.checked_additions(engine, request.databases, ()))
+    call = await checks.checked_additions(engine, request.databases, ())
+    await _call(context, record, call)
 
 
 @handles(requests.DeleteLogicalDatabase)
 async def delete_logical(request: requests.DeleteLogicalDatabase, context: Context) -> None:
+    """Have the guest drop a database inside an instance."""
     record, engine = await _instance_and_engine(request, context)
     engine.check_name("database", request.database)
     await _call(context, record, guest.DeleteDatabase(request.database))
@@ -105,12 +115,14 @@ async def delete_logical(request: requests.DeleteLogicalDatabase, context: Conte
 
 @handles(requests.SetDatabaseRoot)
 async def set_root(request: requests.SetDatabaseRoot, context: Context) -> None:
+    """Have the guest set or remove the superuser's password, and note that in the instance's report at once."""
     record, engine = await _instance_and_engine(request, context)
-    await _call(context, record, guest.SetRoot(request.password and checks.new_verifier(engine, request.password)))
+    verifier = checks.new_verifier(engine, request.password) if request.password else ""
+    await _call(context, record, guest.SetRoot(verifier))
 
-    def note(transaction: TransactionContext) -> None:
-        if now := store.find(transaction.connection, DatabaseRecord, record.id, lock=True):
-            report = replace(now.report, has_root=bool(request.password))
+    def update_report(transaction: TransactionContext) -> None:
+        if locked := store.find(transaction.connection, DatabaseRecord, record.id, lock=True):
+            report = replace(locked.report, has_root=bool(request.password))
             store.change(transaction.connection, DatabaseRecord, record.id, report=report)
 
-    await context.request(note)
+    await context.request(update_report)

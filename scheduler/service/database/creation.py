@@ -44,12 +44,14 @@ from scheduler.transactions.operations import TransactionContext, check_name, ch
 
 
 async def _described(context: Context, record: DatabaseRecord) -> DatabaseDetails:
+    """Return the details of an instance that exists already, as the answer to a repeated request."""
     return await context.read(lambda connection: describer(context, connection)(record))
 
 
 @handles(CreateDatabase)
 @repeatable(DatabaseRecord, wait=_described)
 async def create_database(request: CreateDatabase, context: Context) -> DatabaseDetails:
+    """Record a new instance: an empty one, or a restore of a moment or a named backup."""
     checks.repositories_of(context)
     if not request.source and not request.backup:
         if request.moment_s is not None:
@@ -59,7 +61,8 @@ async def create_database(request: CreateDatabase, context: Context) -> Database
         raise RequestError("a restored instance has the users and databases of its backup; add others afterwards")
     repository, source = await find_source(request, context)
     old = repository.description
-    if request.version.partition(".")[0] not in ("", old.version):
+    major = request.version.partition(".")[0]
+    if major not in ("", old.version):
         raise RequestError(
             f"{repository.name} is restored as version {old.version}; upgrade the new instance afterwards"
         )
@@ -69,52 +72,69 @@ async def create_database(request: CreateDatabase, context: Context) -> Database
 async def add_instance(
     request: CreateDatabase, context: Context, old: RepositoryDescription | None, source: DatabaseSource
 ) -> DatabaseDetails:
-    """What the request leaves out is as in `old`."""
+    """Check a new instance and the room for it, store its record, and wake the engine.
+
+    `old` describes the instance that it is restored or copied from. What the request leaves out is as in that one.
+    """
     check_name("project", request.project)
     engine = engine_named(request.engine)
     first = await checks.checked_additions(engine, request.databases, request.users)
-    if missing := {name for user in first.users for name in user.databases} - {each.name for each in first.databases}:
+    granted = {name for user in first.users for name in user.databases}
+    missing = granted - {each.name for each in first.databases}
+    if missing:
         raise RequestError(f"a user is given the database {min(missing)!r}, which the request does not create")
-    read = partial(_record_fields, request, context, old)
-    fields = await context.request(read)
-    root = await context.read(lambda connection: root_bytes(connection, fields["image_id"]))
-    need = Need(
-        fields["flavor"],
-        fields["image_id"],
-        fields["zone"],
-        (BlockDevice(size_bytes=fields["size_bytes"], type=fields["volume_type"]),),
-        (NewNic(fields["network_id"]),),
-        storage=fields["storage"],
-        disk_bytes=root,
-    )
-    counts = {"databases": 1, "ports": 1, "floating_ips": int(request.is_public)}
-    await checks.check_room(context, request.project, [need], **counts)
+    read_fields = partial(_record_fields, request, context, old)
+    await _check_room(request, context, await context.request(read_fields))
 
     def add(transaction: TransactionContext) -> DatabaseDetails:
         if source.repository_id:
             store.get(transaction.connection, RepositoryRecord, source.repository_id, lock=True)
         wanted = replace(first, exist_ok=True) if first != Add() else None
-        record = new_record(transaction, request.id or transaction.new_id(), wanted, source=source, **read(transaction))
-        return describer(context, transaction.connection)(add_record(transaction, record, any_name=request.any_name))
+        instance_id = request.id or transaction.new_id()
+        record = new_record(transaction, instance_id, wanted, source=source, **read_fields(transaction))
+        describe = describer(context, transaction.connection)
+        return describe(add_record(transaction, record, any_name=request.any_name))
 
     answer = await context.request(add)
     context.service.databases.wake()
     return answer
 
 
+async def _check_room(request: CreateDatabase, context: Context, fields: dict[str, Any]) -> None:
+    """Raise ServiceError unless the quotas and the hosts have room for all parts of an instance with these fields."""
+    disk_bytes = await context.read(lambda connection: root_bytes(connection, fields["image_id"]))
+    volume = BlockDevice(size_bytes=fields["size_bytes"], type=fields["volume_type"])
+    nic = NewNic(fields["network_id"])
+    need = Need(
+        fields["flavor"],
+        fields["image_id"],
+        fields["zone"],
+        (volume,),
+        (nic,),
+        storage=fields["storage"],
+        disk_bytes=disk_bytes,
+    )
+    floating_count = 1 if request.is_public else 0
+    await checks.check_room(context, request.project, [need], databases=1, ports=1, floating_ips=floating_count)
+
+
 def _record_fields(
     request: CreateDatabase, context: Context, old: RepositoryDescription | None, transaction: TransactionContext
 ) -> dict[str, Any]:
-    connection, project, base = transaction.connection, request.project, old or RepositoryDescription()
+    """Check a request for a new instance, and return the fields of its record. What it leaves out comes from `old`."""
+    connection = transaction.connection
+    project = request.project
+    base = old or RepositoryDescription()
     datastore = find_datastore(connection, request.engine, request.version, described_features(base))
-    if not (request.flavor or base.flavor) or not (request.size_bytes or base.size_bytes):
+    flavor_name = request.flavor or base.flavor
+    wanted_bytes = request.size_bytes or base.size_bytes
+    if not flavor_name or not wanted_bytes:
         raise RequestError("a database instance needs a flavor and a size")
-    flavor = checks.checked_flavor(connection, request.flavor or base.flavor, project)
-    size_bytes = checks.checked_size(request.size_bytes or base.size_bytes)
+    flavor = checks.checked_flavor(connection, flavor_name, project)
+    size_bytes = checks.checked_size(wanted_bytes)
     if not is_from_before_0_5(connection):
-        left_out = {
-            name: value for name, value in inherited(base, size_bytes).items() if getattr(request, name) is None
-        }
+        inheritable = inherited(base, size_bytes)
+        left_out = {name: value for name, value in inheritable.items() if getattr(request, name) is None}
         request = replace(request, **left_out)  # type: ignore[arg-type]
     subnet = _choose_subnet(connection, request, context, base.network_id)
     allowed = request.allowed
@@ -122,7 +142,9 @@ def _record_fields(
         allowed = base.allowed if subnet.network_id == base.network_id else (subnet.network_id,)
     engine = engine_named(datastore.engine)
     prefers_ring = not (request.storage or request.volume_type or transaction.ring_problem)
-    return {
+    old_settings = {} if request.configuration else base.settings
+    settings = {**old_settings, **request.settings}
+    fields = {
         "name": request.name,
         "project": project,
         "engine": datastore.engine,
@@ -133,44 +155,59 @@ def _record_fields(
         "size_bytes_max": checks.checked_size_max(request.size_bytes_max or 0, size_bytes),
         "network_id": subnet.network_id,
         "subnet_id": subnet.id,
-        "address": request.address and str(parse_address(request.address)),
+        "address": str(parse_address(request.address)) if request.address else "",
         "allowed": checks.checked_allowed(connection, allowed, project),
         "public_network_id": checks.public_network_id(connection, subnet.id) if request.is_public else "",
         "zone": check_zone(transaction, request.zone),
         "storage": RING if prefers_ring else transaction.checked_storage(request.storage),
         "volume_type": request.volume_type and store.named(connection, VolumeTypeRecord, request.volume_type).name,
-        "settings": checks.checked_settings(
-            engine, {}, {**({} if request.configuration else base.settings), **request.settings}, flavor.memory_mib
-        ),
+        "settings": checks.checked_settings(engine, {}, settings, flavor.memory_mib),
         "configuration_id": checks.configuration_id(connection, request.configuration, project),
-        **({"retention_days": base.retention_days} if old else {}),
-        **checks.checked_schedule(request),
     }
+    if old:
+        fields["retention_days"] = old.retention_days
+    return fields | checks.checked_schedule(request)
 
 
-def _choose_subnet(connection: Connection, request: CreateDatabase, context: Context, old_network_id: str) -> SubnetRecord:
-    """The subnet of its port. It must be one from which the guest reaches the store."""
-    project, name = request.project, request.network
+def _choose_subnet(
+    connection: Connection, request: CreateDatabase, context: Context, old_network_id: str
+) -> SubnetRecord:
+    """Return the subnet for a new instance's port. It must be one from which the guest reaches the store.
+
+    If the request names neither a network nor a subnet, it is on the old instance's network.
+    """
+    project = request.project
     named = references.find_subnet(connection, request.subnet, project) if request.subnet else None
-    if not name and not named:
-        with suppress(store.NoSuchRecord):
-            name = old_network_id and references.find_network(connection, old_network_id, project).id
-        if not name:
-            raise RequestError("a database instance needs a network; name one")
-    network = references.joinable_network(connection, name or (named.network_id if named else ""), project)
+    if request.network:
+        network_name = request.network
+    elif named:
+        network_name = named.network_id
+    else:
+        network_name = _old_network_id(connection, old_network_id, project)
+    network = references.joinable_network(connection, network_name, project)
     if named and named.network_id != network.id:
         raise RequestError(f"subnet {named.name} is not on network {network.name}")
     subnets = [named] if named else store.all_of(connection, SubnetRecord, network_id=network.id)
     if request.address:
         address = parse_address(request.address)
         context.check_addresses(connection, network.id, project, request.address)
-        if not (subnets := [each for each in subnets if address in ip_network(each.cidr)]):
+        subnets = [each for each in subnets if address in ip_network(each.cidr)]
+        if not subnets:
             raise RequestError(f"{address} is in no subnet of network {network.name}")
         if store.find(connection, AddressRecord, f"{network.id}/{address}"):
             raise store.NameTaken(f"the address {address} is in use on network {network.name}")
-    for subnet in sorted(subnets, key=lambda each: ":" in each.cidr):
+    ipv4_first = sorted(subnets, key=lambda each: ":" in each.cidr)
+    for subnet in ipv4_first:
         if store_endpoint(connection, context.secrets, subnet.id):
             return subnet
     raise RequestError(
         f"network {network.name} has no IPv4 subnet with DHCP, which a database needs for its name and its backups"
     )
+
+
+def _old_network_id(connection: Connection, network_id: str, project: str) -> str:
+    """Return the id of the old instance's network, if the project still has it. Otherwise ask for a network."""
+    if network_id:
+        with suppress(store.NoSuchRecord):
+            return references.find_network(connection, network_id, project).id
+    raise RequestError("a database instance needs a network; name one")

@@ -159,7 +159,7 @@ class Backups:
     def write_moment(self, *, is_checked: bool = False) -> float:
         """Archive the log so far, record the present as the newest restorable moment, and return it.
 
-        With `is_checked`, search the archive for lost segments even if that is not due. A failure is kept in `archive_error`.
+        `is_checked` forces a search of the archive for lost segments. A failure is kept in `archive_error`.
         """
         with self._archiving:
             if is_checked:

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable
 from threading import Lock
 from typing import Any, Final
 
+from ringstead_common.control_characters import C0, has_control
 from scheduler.answers.database_contents import DatabaseUser, LogicalDatabase
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.machine import Machine, replace_file
@@ -231,7 +232,7 @@ def check_new(noun: str, names: list[str], reserved: re.Pattern[str], existing: 
     """Raise GuestError if a name of a new user or database is malformed, reserved, taken or given twice."""
     for name in names:
         has_valid_length = 0 < len(name.encode()) <= NAME_BYTES_MAX
-        if not has_valid_length or re.search(r"[\x00-\x1f]", name):
+        if not has_valid_length or has_control(name, C0):
             raise GuestError(f"a {noun}'s name has 1 to {NAME_BYTES_MAX} bytes and no control character", "invalid")
         if reserved.fullmatch(name):
             raise GuestError(f"the {noun} name {name!r} is reserved", "invalid")

@@ -23,6 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import IO, Final
 
+from ringstead_common.waiting import Backoff
 from scheduler.managed_databases.daemon.errors import GuestError
 from scheduler.managed_databases.daemon.machine import Machine, check_exit
 from scheduler.managed_databases.daemon.postgresql.connection import SESSION, SUPERUSER
@@ -75,7 +76,7 @@ def arriving_pieces(repository: Repository, name: str, check_running: Callable[[
     def fetch(path: str) -> bytes:
         """Return a piece as soon as it is in the repository. Raises GuestError if it does not arrive in time."""
         give_up_s = time.monotonic() + ARRIVAL_S_MAX
-        pause_s = 0.1
+        backoff = Backoff(0.1, RETRY_S)
         while True:
             check_running()
             process = repository.machine.start(*repository.command("repo-get", path))
@@ -84,8 +85,7 @@ def arriving_pieces(repository: Repository, name: str, check_running: Callable[[
                 return output
             if time.monotonic() > give_up_s:
                 raise GuestError(f"no more of the dump has arrived for {ARRIVAL_S_MAX / 60:.0f} minutes")
-            repository.machine.pause(pause_s)
-            pause_s = min(2 * pause_s, RETRY_S)
+            repository.machine.pause(backoff.next_s())
 
     return _unpacked(name, fetch, TRANSFER_PIECE_BYTES)
 

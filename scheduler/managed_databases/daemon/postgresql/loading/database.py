@@ -380,7 +380,7 @@ class Loader:
             self._admin.query("COMMIT")
 
     def _run_as_loader(self, statement: Statement) -> None:
-        """Run a statement as the loading role. If it misses a name or a right, try again with a wider search path or more rights.
+        """Run a statement as the loading role. If it misses a name or a right, retry with a wider path or more rights.
 
         The superuser fills its own tables.
         """
