@@ -187,6 +187,7 @@ build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/gu
 # The guest of managed databases: with the PostgreSQL of this machine's Debian, and with another major version, such as
 # postgresql-17.qcow2 or postgresql-17-postgis.qcow2.
 DATABASE_GUEST = build/demo.qcow2 scheduler/managed_databases/guest_protocol.py \
+	scheduler/answers/database_contents.py ringstead_common/waiting.py ringstead_common/control_characters.py \
 	$(wildcard $(addprefix scheduler/managed_databases/,image/*.py image/files/* daemon/*.py daemon/*/*.py daemon/*/*/*.py))
 build/postgresql.qcow2: $(DATABASE_GUEST)
 	$(PYTHON) -m scheduler.managed_databases.image.build $@

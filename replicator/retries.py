@@ -17,14 +17,11 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
+from ringstead_common.waiting import backoff_s
+
 K = TypeVar("K", bound=Hashable)
 DOUBLINGS_MAX: Final = 10
-"""More make no difference: `most_s` is reached long before, and 2.0 ** n has an end."""
-
-
-def backoff_s(failures: int, first_s: float, most_s: float) -> float:
-    """How long to wait after so many failures in a row, at least one: `first_s`, then twice as long each time."""
-    return min(first_s * 2.0 ** min(failures - 1, DOUBLINGS_MAX), most_s)
+"""A wait doubles at most so often, even if that stays below `most_s`."""
 
 
 @dataclass
@@ -70,7 +67,8 @@ class Retries(Generic[K]):
                 return 1
             failed = self._failed[name] = _Failed(now_s, now_s, 0)
         failed.attempts += 1
-        failed.again_s = now_s + backoff_s(failed.attempts, self._first_s, self._most_s)
+        counted = min(failed.attempts, DOUBLINGS_MAX + 1)
+        failed.again_s = now_s + backoff_s(counted, self._first_s, self._most_s)
         return failed.attempts
 
     def forget(self, name: K) -> None:

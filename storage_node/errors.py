@@ -5,6 +5,9 @@ Single operations do not raise: they are answered with a `Status`. These are for
 
 from __future__ import annotations
 
+import errno
+import os
+
 
 class DeviceError(Exception):
     """The base of all errors of the storage node's disk side."""
@@ -32,3 +35,8 @@ class CorruptData(DeviceError):
 
 class DeviceDamaged(DeviceError):
     """The device's own structures (identity, index) cannot be believed. The disk's fault: rebuild it from its peers."""
+
+
+def is_disk_full(error: BaseException) -> bool:
+    """Whether an error says that the disk has no room. LMDB's errors have no errno, so this reads the system's text."""
+    return os.strerror(errno.ENOSPC) in str(error)

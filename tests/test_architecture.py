@@ -383,14 +383,38 @@ def test_files_and_modules_that_texts_name_exist() -> None:
 
 
 def test_nothing_sleeps_in_threads() -> None:
-    """No `time.sleep`: what waits, waits for a condition. Tests may not sleep in another way either."""
+    """Only the two modules that poll for a condition put a thread to sleep, in whatever way."""
     wrong = [
         str(path.relative_to(ROOT))
         for room in [*MAY_IMPORT, "tests", "bench"]
         for path in python_files(room)
-        if SLEEP.search(text := path.read_text()) or (room == "tests" and HIDDEN_SLEEP.search(text))
+        if SLEEP.search(text := path.read_text()) or (room != "bench" and HIDDEN_SLEEP.search(text))
     ]
-    assert wrong == ["tests/support/waiting.py"]
+    assert wrong == ["ringstead_common/waiting.py", "tests/support/waiting.py"]
+
+
+def test_tls_contexts_are_made_in_one_module() -> None:
+    """Every client and server gets its checks and versions from `ringstead_common.tls`."""
+    makers = [
+        str(path.relative_to(ROOT))
+        for room in MAY_IMPORT
+        for path in python_files(room)
+        if re.search(r"SSLContext\(|create_default_context\(", path.read_text())
+    ]
+    assert makers == ["ringstead_common/tls.py"]
+
+
+def test_requests_load_only_plain_types() -> None:
+    """A command imports its requests at every start. What they name in annotations is imported only for mypy."""
+    allowed = ("scheduler.requests.", "scheduler.errors.", "ringstead_common.")
+    wrong = [
+        f"{path.relative_to(ROOT)}:{node.lineno} imports {node.module}"
+        for path in python_files("scheduler/requests")
+        for node in ast.parse(path.read_text()).body
+        if isinstance(node, ast.ImportFrom) and node.module.partition(".")[0] in MAY_IMPORT
+        if not f"{node.module}.".startswith(allowed)
+    ]
+    assert not wrong
 
 
 XEN_WORDS = re.compile(r"(?i)\bxen(?:server|api|store)?\b|xcp-ng|\bxapi|xvd|\bdom0\b")

@@ -19,6 +19,7 @@ from proxy.access.bucket_policy import POLICY_BYTES_MAX
 from proxy.access.conditions import MalformedPolicy
 from proxy.access.policy_language import PolicyKind, check_readable_by_0_2, parse_policy
 from proxy.s3.xml import DECLARATION, escape
+from ringstead_common.control_characters import remove_unprintable
 from ringstead_common.messages import short_message
 
 VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
@@ -116,7 +117,7 @@ class Parameters:
         if value is None or (not value and default is None):
             raise invalid(f"{name} is required.")
         value = value.removeprefix("\ufeff")  # clients send files as they are
-        if len(value) > chars_max or not "".join(re.split(r"[\t\r\n\xa0]", value)).isprintable():
+        if len(value) > chars_max or remove_unprintable(value, keep="\t\r\n\xa0") != value:
             raise invalid(f"{name} must have at most {chars_max} characters, and no control characters.")
         return value
 

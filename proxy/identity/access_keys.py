@@ -21,6 +21,8 @@ import re
 from dataclasses import dataclass
 from typing import Any
 
+from ringstead_common.control_characters import C0, has_control
+
 NOTE_BYTES_MAX = 256
 BUCKETS_MAX = 100
 PREFIXES_MAX = 100
@@ -83,7 +85,7 @@ class AccessKey:
     """A policy document that must allow each request, too. Only for IAM users, and only in data format 3."""
 
     def __post_init__(self) -> None:
-        if len(self.note.encode()) > NOTE_BYTES_MAX or any(character < " " for character in self.note):
+        if len(self.note.encode()) > NOTE_BYTES_MAX or has_control(self.note, C0):
             raise ValueError(f"a note has at most {NOTE_BYTES_MAX} bytes, and no control characters")
 
     @property

@@ -45,6 +45,7 @@ from proxy.store.listings.accounts import ACCOUNT_ACL
 from proxy.store.model import AccountDeleted, ListedContainer, ListQuery, NoSuchAccount, Unavailable
 from proxy.store.names import SERVICE_PREFIX, accounts_of
 from proxy.store.records.stored import StoredRecords
+from ringstead_common.control_characters import C0, has_control
 
 TAGS_MAX: Final = 80
 NAME_CHARS_MAX: Final = 64
@@ -97,7 +98,7 @@ class Projects:
 
     def _check_lines(self, description: str) -> None:
         """Release 0.3 would refuse every later change of such a project."""
-        if any(character < " " for character in description):
+        if has_control(description, C0):
             self._identity.require_format_4("descriptions with line breaks or tabs")
 
     async def set_tag(self, name: str, tag: str, *, present: bool) -> None:

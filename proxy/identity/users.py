@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 from proxy.identity.access_keys import AccessKey, KeyLimits, decode_limited, decode_plain, encode_key
 from proxy.identity.profiles import Profile, ProjectRole, decode_profile, encode_profile
 from proxy.identity.sessions import Session
+from ringstead_common.control_characters import C0, has_control
 
 NAME_BYTES_MAX = 120
 """Of a project, a user's name and an access key, so that an account's name and a token stay short."""
@@ -326,11 +327,7 @@ def check_name(value: str, what: str) -> None:
 def check_text(value: str, what: str) -> None:
     """Check that the text is one short line. A description may also have line breaks and tabs. Raises InvalidUser."""
     allowed = "\t\r\n" if what == "description" else ""
-    if (
-        not _encodable(value)
-        or len(value.encode()) > _TEXT_BYTES_MAX
-        or any(c < " " for c in value if c not in allowed)
-    ):
+    if not _encodable(value) or len(value.encode()) > _TEXT_BYTES_MAX or has_control(value, C0, allowed=allowed):
         raise InvalidUser(f"the {what} must be at most {_TEXT_BYTES_MAX} bytes without control characters")
 
 

@@ -18,8 +18,10 @@ from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.transport import Body, Reply, Transport
 from proxy.store.model import NO_METADATA
 from proxy.store.writes.object_commits import md5_of
+from ringstead_common.control_characters import replace_unprintable
 
-_NOT_S3: Final = "the remote's answer is not S3's; check its address"
+_NOT_S3: Final = "the remote's answer is not S3's"
+_CHECK_ADDRESS: Final = "check its address"
 _MESSAGE_CHARS_MAX: Final = 200
 
 
@@ -68,7 +70,7 @@ class RemoteClient:
         if reply.status != 200:
             raise error_of(reply)
         if len(results := unpack_results(reply.body)) != len(entries):
-            raise RemoteError(_NOT_S3, reply.status)
+            raise RemoteError(_NOT_S3, reply.status, advice=_CHECK_ADDRESS)
         return results
 
     async def rows(
@@ -83,7 +85,7 @@ class RemoteClient:
             try:
                 found = parse_page(reply.body, versions=versions)
             except MalformedDocument as error:
-                raise RemoteError(_NOT_S3, reply.status) from error
+                raise RemoteError(_NOT_S3, reply.status, advice=_CHECK_ADDRESS) from error
             for row in found.rows:
                 yield row
             if not found.next_query:
@@ -120,7 +122,7 @@ def field_of(reply: Reply, root: str, name: str) -> str:
     try:
         return child_text(parse(reply.body.lstrip(), root), name) or ""
     except MalformedDocument as error:
-        raise RemoteError(_NOT_S3, reply.status) from error
+        raise RemoteError(_NOT_S3, reply.status, advice=_CHECK_ADDRESS) from error
 
 
 def error_of(reply: Reply) -> RemoteError:
@@ -131,5 +133,5 @@ def error_of(reply: Reply) -> RemoteError:
         return RemoteError(f"the remote answers with status {reply.status}", reply.status)
     if len(message) > _MESSAGE_CHARS_MAX // 2:
         message = message.partition(". ")[0]
-    text = "".join(char if char.isprintable() else " " for char in f"{code}: {message}"[:_MESSAGE_CHARS_MAX])
+    text = replace_unprintable(f"{code}: {message}"[:_MESSAGE_CHARS_MAX], " ")
     return RemoteError(f"the remote answers {text.rstrip('.: ')}", reply.status, code)

@@ -12,10 +12,14 @@ class NotPermitted(SiteError):
 
 
 class RemoteError(SiteError):
-    """The other server has refused a request, or has not answered it (status 0)."""
+    """The other server has refused a request, or has not answered it (status 0).
 
-    def __init__(self, message: str, status: int = 0, code: str = "") -> None:
-        super().__init__(message)
+    `advice` says what to do, and ends the message.
+    """
+
+    def __init__(self, message: str, status: int = 0, code: str = "", *, advice: str = "") -> None:
+        super().__init__(f"{message}; {advice}" if advice else message)
+        self.advice = advice
         self.status = status
         self.code = code
 

@@ -28,6 +28,7 @@ from proxy.sites.errors import RemoteError
 from ringstead_common.tls import client_context
 
 CONNECT_TIMEOUT_S: Final = 10.0
+_CHECK_PORT: Final = "check its port, and http or https"
 TIMEOUT_S: Final = 60.0
 IDLE_S_MAX: Final = 4.0
 """Below the time after which common servers close an unused connection."""
@@ -98,9 +99,9 @@ class HttpTransport:
         except (http.client.RemoteDisconnected, http.client.IncompleteRead) as error:
             raise RemoteError("the remote has closed the connection") from error
         except (OSError, trio.BrokenResourceError) as error:
-            raise RemoteError(_reason(error)) from error
+            raise _connection_error(error) from error
         except http.client.BadStatusLine as error:
-            raise RemoteError("the remote does not answer in HTTP; check its port, and http or https") from error
+            raise RemoteError("the remote does not answer in HTTP", advice=_CHECK_PORT) from error
         finally:
             if stream is not None and reusable:
                 self._idle.append((trio.current_time(), stream))
@@ -150,13 +151,15 @@ async def _read_untimed(
     return await read()
 
 
-def _reason(error: Exception) -> str:
+def _connection_error(error: Exception) -> RemoteError:
+    """Explain why a connection to the remote has failed."""
     if isinstance(error.__cause__, ssl.SSLCertVerificationError):
-        return "the remote's certificate is not trusted, has expired or has another name; --ca-file adds a private CA"
+        problem = "the remote's certificate is not trusted, has expired or has another name"
+        return RemoteError(problem, advice="--ca-file adds a private CA")
     if isinstance(error.__cause__, ssl.SSLError):
-        return "TLS with the remote has failed; check its port, and http or https"
+        return RemoteError("TLS with the remote has failed", advice=_CHECK_PORT)
     if isinstance(error, socket.gaierror):
-        return "the remote's host name is not known"
+        return RemoteError("the remote's host name is not known")
     if isinstance(error, trio.BrokenResourceError):
-        return "the remote has closed the connection"
-    return "the remote does not answer"
+        return RemoteError("the remote has closed the connection")
+    return RemoteError("the remote does not answer")

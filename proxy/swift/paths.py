@@ -56,13 +56,17 @@ def parse_path(path: bytes, settings: SwiftSettings, method: str = "PUT") -> Tar
     return Target(account.decode(), container, name)
 
 
+class ObjectNameTooLong(SwiftError):
+    """An object's name is longer than /info announces."""
+
+
 def check_lengths(container: bytes, name: bytes, settings: SwiftSettings) -> None:
     """Refuse names that are too long. Raises SwiftError 400."""
     if len(container) > settings.container_name_bytes_max:
         limit = settings.container_name_bytes_max
         raise SwiftError(400, f"Container name length of {len(container)} longer than {limit}")
     if len(name) > settings.object_name_bytes_max:
-        raise SwiftError(400, f"Object name length of {len(name)} longer than {settings.object_name_bytes_max}")
+        raise ObjectNameTooLong(400, f"Object name length of {len(name)} longer than {settings.object_name_bytes_max}")
 
 
 def check_utf8(name: bytes) -> None:

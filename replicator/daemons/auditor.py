@@ -45,9 +45,9 @@ from replicator.daemons.body_audit import BodyAudit, IsGone
 from replicator.daemons.daemon import Daemon, Rate
 from replicator.pace import Pace
 from replicator.peers import Peer, Peers
-from replicator.retries import backoff_s
 from replicator.throttle import Throttle
 from ring.versions import SHARED_BYTES, VERSIONS_MARK
+from ringstead_common.waiting import backoff_s
 from storage_node.device.files.suspects import WRITES_NAME, forget_suspects, has_last_writes, take_suspects
 from storage_node.device.reads.audit import Audited, AuditEntries, AuditRows, Finding
 from storage_node.fragments import is_fragment

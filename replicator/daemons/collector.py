@@ -27,7 +27,7 @@ import trio
 from replicator.daemons.daemon import Daemon, Rate
 from replicator.pace import Pace
 from replicator.peers import Peers
-from replicator.retries import backoff_s
+from ringstead_common.waiting import backoff_s
 from storage_node.device.files.suspects import RELEASED_NAME, forget_suspects, has_overflowed, take_suspects
 from storage_node.fragments import BODY_ID_BYTES
 from storage_node.polling import next_poll

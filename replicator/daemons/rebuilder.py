@@ -32,9 +32,9 @@ from replicator.budget import RepairBudget
 from replicator.daemons.daemon import Daemon, Rate
 from replicator.pace import Pace, Pausable, Speedometer
 from replicator.peers import Peers
-from replicator.retries import backoff_s
 from replicator.throttle import Throttle
 from ring.moves import MoveOrders
+from ringstead_common.waiting import backoff_s
 from storage_node.polling import next_change
 
 MIB: Final = 1024 * 1024

@@ -38,7 +38,7 @@ from replicator.daemons.daemon import Daemon, Rate
 from replicator.daemons.totals import RowUpdate, decide_update
 from replicator.pace import Pace
 from replicator.peers import Peer, Peers, ask_all
-from replicator.retries import backoff_s
+from ringstead_common.waiting import backoff_s
 from storage_node.polling import next_poll
 from storage_node.timestamp import Clock
 from storage_node.wire.operations import (

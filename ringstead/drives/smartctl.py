@@ -19,6 +19,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from ringstead.drives.kernel import BlockDevice
+from ringstead_common.control_characters import replace_unprintable
 
 COUNT_MAX: Final = 1 << 16
 """A larger raw value is several counters in one. The first of them is at most this large."""
@@ -294,4 +295,4 @@ def _text(value: Any, *keys: str) -> str:
     """Keep only printable characters, because firmware chooses these texts."""
     found = _at(value, *keys)
     text = found[:TEXT_CHARS_MAX] if isinstance(found, str) else ""
-    return "".join(char if char.isprintable() else " " for char in text).strip()
+    return replace_unprintable(text, " ").strip()

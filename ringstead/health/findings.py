@@ -107,9 +107,10 @@ def during_maintenance(
     """Take the advice to remove nodes out of the verdict, if only nodes in maintenance are down."""
     names = {member.place.address: member.name for member in closed}
     down = {device.node for device, figures in devices if figures is None}
-    if not down or not down <= names.keys() or not verdict.detail.endswith("gone for good"):
+    if not down or not down <= names.keys() or not verdict.advises_removal:
         return verdict
-    return replace(verdict, detail=f"down for maintenance: {listed(sorted(names[node] for node in down), 'and')}")
+    in_maintenance = listed(sorted(names[node] for node in down), "and")
+    return replace(verdict, detail=f"down for maintenance: {in_maintenance}", advises_removal=False)
 
 
 def of_concern(concern: Concern) -> Finding:

@@ -17,6 +17,7 @@ from typing import Final
 
 from proxy.monitoring.health.verdict import HealthVerdict, Level
 from ringstead.processes.liveness import SUPERVISOR, SilentService
+from ringstead_common.control_characters import escape_unprintable
 
 _OUTAGES: Final = {
     "address-down": "The cluster's address is down",
@@ -123,4 +124,4 @@ def with_findings(verdict: HealthVerdict, findings: Sequence[Finding]) -> tuple[
 
 def printable(text: str) -> str:
     """Names and errors may contain characters that a terminal would act on."""
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    return escape_unprintable(text)

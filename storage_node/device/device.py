@@ -55,7 +55,7 @@ from storage_node.device.upkeep.schedule import Upkeep
 from storage_node.device.upkeep.work import Progress, UpkeepJob
 from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, ROOM_FOR_NOTHING, ROOM_FOR_RECORDS, Batch
 from storage_node.device.writes.decide import Decider
-from storage_node.errors import DeviceDamaged, DeviceFenced, DeviceFull, DeviceInUse
+from storage_node.errors import DeviceDamaged, DeviceFenced, DeviceFull, DeviceInUse, is_disk_full
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import (
     Answer,
@@ -406,7 +406,7 @@ class Device:
 
     def _cannot_publish(self, batch: Batch, error: Exception) -> None:
         """Durable, but not visible: the next opening replays it. Until then nobody may be told that it is done."""
-        no_room = isinstance(error, lmdb.PanicError) or os.strerror(errno.ENOSPC) in str(error)
+        no_room = isinstance(error, lmdb.PanicError) or is_disk_full(error)
         what = NO_ROOM_TO_PUBLISH if no_room else "`recent` can't be written"
         self._parts.put_up_fence(Fence(f"{what}: {error}", None))
         batch.failure = Written(Status.FENCED, detail=str(error))

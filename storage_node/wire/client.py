@@ -42,6 +42,7 @@ import outcome
 import structlog
 import trio
 
+from ringstead_common.waiting import backoff_s
 from storage_node.wire.bulk_client import BulkFailed, BulkPool, BulkRead, BulkWrite, open_read, open_write
 from storage_node.wire.codec import (
     PROTOCOL_OF_RECALLS,
@@ -461,7 +462,7 @@ class DeviceClient:
             if opened is not None:
                 await self._lost.wait()
             failures = 0 if trio.current_time() - began_s >= _STEADY_S else failures + 1
-            delay_s = min(self._settings.retry_s_max, self._settings.retry_s_min * 2 ** min(failures, 16))
+            delay_s = backoff_s(failures + 1, self._settings.retry_s_min, self._settings.retry_s_max)
             await trio.sleep(delay_s * (0.5 + self._random() / 2))
 
     async def _connect(self) -> Opened | None:

@@ -11,11 +11,11 @@ from typing import Final
 
 from proxy.monitoring.health.names import listed
 from proxy.monitoring.health.verdict import HealthVerdict, Level
+from ringstead_common.duration_text import rounded_duration
 from storage_node.cluster_time import ClockReport
 
 WRONG_S: Final = 5.0
 """A clock further off than this is reported. Two slow readings of right clocks differ by less."""
-_UNITS: Final = (("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1))
 
 
 def wrong_clocks(report: ClockReport) -> dict[str, float]:
@@ -35,13 +35,13 @@ def clock_problem(report: ClockReport) -> tuple[str, str]:
         return "", ""
     if len(report.offsets_s) - len(wrong) > report.machine_count // 2:
         said = [
-            f"the clock of {machine} is {_duration(abs(offset_s))} {'ahead' if offset_s > 0 else 'behind'}"
+            f"the clock of {machine} is {rounded_duration(abs(offset_s))} {'ahead' if offset_s > 0 else 'behind'}"
             for machine, offset_s in wrong.items()
         ]
         return listed(said, "and"), f"set {'it' if len(said) == 1 else 'them'} with NTP"
     ordered = sorted(report.offsets_s.items(), key=lambda item: item[1])
     (slow, slow_s), (fast, fast_s) = ordered[0], ordered[-1]
-    text = f"the clock of {fast} is {_duration(fast_s - slow_s)} ahead of that of {slow}, and no majority agrees"
+    text = f"the clock of {fast} is {rounded_duration(fast_s - slow_s)} ahead of that of {slow}, and no majority agrees"
     return text, "set all clocks with NTP; until then deletion by age may be late and certificates are not renewed"
 
 
@@ -56,10 +56,5 @@ def with_clocks(verdict: HealthVerdict, report: ClockReport) -> HealthVerdict:
     if deletion_waits(report):
         count = f"{len(report.offsets_s)} of {report.machine_count}"
         details.append(f"nothing is deleted by age while only {count} machines tell their time")
-    return replace(verdict, detail="; ".join(filter(None, details)))
-
-
-def _duration(seconds: float) -> str:
-    """In the largest unit of which there are two."""
-    unit, unit_s = next((pair for pair in _UNITS if seconds >= 2 * pair[1]), _UNITS[-1])
-    return f"{seconds / unit_s:.0f} {unit}s"
+    detail = "; ".join(filter(None, details))
+    return replace(verdict, detail=detail, advises_removal=verdict.advises_removal and detail == verdict.detail)

@@ -19,6 +19,8 @@ from itertools import groupby
 from statistics import fmean
 from typing import Final
 
+from ringstead_common.duration_text import forecast_duration
+
 HOUR_S: Final = 3600
 DAY_S: Final = 24 * HOUR_S
 WINDOW_S: Final = 7 * DAY_S
@@ -61,7 +63,7 @@ class Forecast:
             return "the disks are not filling up"
         if self.full_in_s == 0:
             return "the first disk is full"
-        return f"the first disk will be full in about {rough_duration(self.full_in_s)}"
+        return f"the first disk will be full in about {forecast_duration(self.full_in_s)}"
 
 
 def forecast(samples: Iterable[Sample], room_bytes: int, now_s: float) -> Forecast | None:
@@ -83,9 +85,5 @@ def forecast(samples: Iterable[Sample], room_bytes: int, now_s: float) -> Foreca
     return Forecast(bytes_per_s * DAY_S, room_bytes / bytes_per_s if fills else None, observed_s)
 
 
-def rough_duration(duration_s: float) -> str:
-    """In the largest unit of which it has at least two: a forecast is not more exact than that."""
-    for unit, unit_s in (("years", 365 * DAY_S), ("months", 30 * DAY_S), ("days", DAY_S), ("hours", HOUR_S)):
-        if duration_s >= 2 * unit_s:
-            return f"{round(duration_s / unit_s)} {unit}"
-    return "an hour"
+rough_duration = forecast_duration
+"""Its name in earlier releases."""

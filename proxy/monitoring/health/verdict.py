@@ -77,6 +77,8 @@ class HealthVerdict:
     """Partitions that wait for their disks, or for the operator to accept their loss (ring/lost.py)."""
     lost_bodies: int = 0
     """Objects whose body the auditor has found to be gone."""
+    advises_removal: bool = False
+    """The detail says only to start what is down, or to take it out of the ring."""
 
     @property
     def lost(self) -> bool:
@@ -146,6 +148,7 @@ def judge(
         _caveat(service, rings[0], states),
         service.lost,
         census.counts.lost_bodies,
+        advises_removal=level != Level.FAILING and bool(case.down_in_ring()),
     )
 
 
@@ -188,6 +191,10 @@ class _Case:
         share = _share(self.service.lost, self.service.copies.size)
         return f"{share} of the partitions are lost: {listed(names, 'and')} {what}"
 
+    def down_in_ring(self) -> list[str]:
+        """Name the largest domains that are down, and that the newest ring still has."""
+        return list(self.names.largest(self._down() & self.kept))
+
     def detail(self, level: Level) -> str:
         """Which requests are meant, or what is to become of a device that is down."""
         if level == Level.FAILING:
@@ -198,7 +205,7 @@ class _Case:
             if service.silent or service.unsure or service.unwritable or self._unreadable():
                 return ""
             return "conditional writes and changes of settings fail; reads and other writes work"
-        names = list(self.names.largest(self._down() & self.kept))
+        names = self.down_in_ring()
         if not names and self.census.counts.lost_bodies:
             return "the daemons' log names the lost objects: upload them again, or delete them"
         if not names and not self._down() and any(one.degraded for one in self.layouts):

@@ -28,11 +28,12 @@ from proxy.store.envelope import Mode
 from proxy.store.listings.version_listing import ListedVersion
 from proxy.store.model import ListedObject, ListedPrefix, NoSuchObject, ObjectInfo
 from proxy.store.store import ObjectStore
+from ringstead_common.control_characters import NOT_IN_XML
 
 CONCURRENCY: Final = 16
 _SHOWN: Final = re.compile(rb"x-amz-meta-[a-z0-9._-]+|content-[a-z]+|cache-control|expires")
 """Each name becomes that of an element, which allows fewer characters than a header's."""
-_NOT_IN_XML: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+_NOT_IN_XML: Final = re.compile(NOT_IN_XML)
 
 
 async def listed_metadata(

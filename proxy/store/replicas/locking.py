@@ -43,6 +43,7 @@ from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, WriteResult, read, shortage, without_old_copies, write
 from proxy.store.replicas.write_back import NotReplicated, is_decided, write_back
 from proxy.store.replicas.write_back import version_of as version_of
+from ringstead_common.waiting import backoff_s
 from storage_node.device.writes.retention import with_ballot
 from storage_node.wire.codec import SINCE, pack_for_all
 from storage_node.wire.operations import (
@@ -195,8 +196,8 @@ async def hold_object(
     """
     placement = cluster.place(key)
     ballots = [(cluster.ring.hash_key(one), one) for one in ballot_keys(key, ballot)]
-    delay_s, must_be_decided = RETRY_BASE_S, check is not None
-    for _ in range(HOLD_ATTEMPTS):
+    must_be_decided = check is not None
+    for attempt in range(HOLD_ATTEMPTS):
         timestamp = cluster.stamp(key)
         locks = _Locks(placement)
         try:
@@ -223,8 +224,7 @@ async def hold_object(
                 must_be_decided = False  # the tombstone needs no room, and covers the entry on every replica
         elif not locks.contended:
             raise locks.shortage()
-        await trio.sleep(delay_s * draw())
-        delay_s = min(2 * delay_s, RETRY_MAX_S)
+        await trio.sleep(backoff_s(attempt + 1, RETRY_BASE_S, RETRY_MAX_S) * draw())
     if not locks.contended:
         raise NotReplicated(key)
     raise Busy

@@ -38,6 +38,7 @@ import trio
 
 from proxy.store.model import InsufficientStorage, NameInvalid, ObjectLocked, Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
+from ringstead_common.waiting import backoff_s
 from storage_node.device.writes.retention import DETAIL
 from storage_node.wire.codec import pack_for_all
 from storage_node.wire.operations import Answer, Operation, ReadOperation, Status, WriteOperation, Written
@@ -323,7 +324,7 @@ async def write_newest(
             raise shortage(result.statuses, result.detail, result.applied, placement.need)
         cluster.observe(key, result.newest_timestamp)
         if Status.LOCKED in result.statuses:
-            await trio.sleep(min(LOCKED_WAIT_S * 2**attempt, LOCKED_WAIT_MAX_S))
+            await trio.sleep(backoff_s(attempt + 1, LOCKED_WAIT_S, LOCKED_WAIT_MAX_S))
     raise Unavailable("other requests keep writing this object; retry")
 
 

@@ -46,6 +46,7 @@ from proxy.swift.summaries import (
     summary_format,
     summary_headers,
 )
+from ringstead_common.control_characters import NOT_IN_HEADER
 
 SKIPPED_BYTES_MAX: Final = 16 * 1024**3
 """The bytes of headers, and of entries that are not stored. They cost time to expand, and count towards no quota."""
@@ -59,7 +60,7 @@ _META: Final = b"x-object-meta-"
 _EXPIRY: Final = (b"x-delete-at", b"x-delete-after")
 _XATTR: Final = re.compile(rb"(?:SCHILY|LIBARCHIVE)\.xattr\.user\.(?:mime_type|meta\.(.*))", re.DOTALL)
 _NO_NAME: Final = re.compile(rb"[^!#-'*+.0-9A-Z^-z|~\x80-\xff-]")
-_NO_VALUE: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
+_NO_VALUE: Final = re.compile(NOT_IN_HEADER.encode())
 
 
 def is_extraction(request: Request) -> bool:

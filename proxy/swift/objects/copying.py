@@ -31,7 +31,7 @@ from proxy.swift.errors import SwiftError, error_response
 from proxy.swift.listings import JSON, TEXT
 from proxy.swift.metadata import META, STANDARD, add_object_headers, check_limits, object_metadata, truthy
 from proxy.swift.objects.reading import DEGRADED
-from proxy.swift.paths import parse_account, parse_object_path, quote_name
+from proxy.swift.paths import ObjectNameTooLong, parse_account, parse_object_path, quote_name
 from proxy.swift.subrequests import derived_call
 from proxy.swift.summaries import late_error, says_yes, status_line, summary_document, summary_format, with_heartbeat
 
@@ -91,7 +91,8 @@ def _path(service: Service, value: bytes, header: str) -> tuple[bytes, bytes]:
     try:
         return parse_object_path(value, service.settings, header)
     except SwiftError as error:
-        if error.status == 400 and not (header == "Destination" and error.message.startswith("Object")):
+        is_new_name = header == "Destination" and isinstance(error, ObjectNameTooLong)
+        if error.status == 400 and not is_new_name:
             raise SwiftError(404) from None
         raise
 

@@ -30,6 +30,7 @@ from proxy.swift.errors import SwiftError, reason, response_to
 from proxy.swift.objects.tempurl import parse_signature
 from proxy.swift.paths import Target, check_lengths, check_utf8
 from proxy.swift.subrequests import subrequest
+from ringstead_common.control_characters import NOT_IN_HEADER
 from storage_node.wire.shares import PROJECT
 
 VALUE_BYTES_MAX: Final = 4096
@@ -42,7 +43,7 @@ FIELDS_BYTES_MAX: Final = 1024 * 1024
 _FORM: Final = b"multipart/form-data"
 _PLAIN: Final = (b"Content-Type", b"text/plain")
 _ATTRIBUTE: Final = re.compile(r'(\w+)=("(?:[^"]|"(?!;|$))*"|[^";]+)(?:; ?|$)')
-_CONTROL: Final = re.compile("[\x00-\x08\x0a-\x1f\x7f]")
+_CONTROL: Final = re.compile(NOT_IN_HEADER)
 _MARKUP: Final = str.maketrans({'"': "&quot;", "<": "&lt;", ">": "&gt;"})
 _EXPIRY_FIELDS: Final = {"x_delete_at": "Unix timestamp", "x_delete_after": "Number of seconds"}
 _SIGNED_NUMBERS: Final = ("max_file_size", "max_file_count", "expires")

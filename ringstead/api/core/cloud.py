@@ -7,12 +7,11 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
-import trio
-
 from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
+from ringstead_common.trio_waiting import polls
 from scheduler.answers.hosts import HostDetails
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.formats.public_names import zone_label as zone_label
@@ -85,16 +84,21 @@ def references() -> Iterator[None]:
         raise ApiError(400, str(error)) from None
 
 
-async def ask_when_idle(call: Call, operation: Request[A]) -> A:
-    """Wait a while for other work on the same thing: clients attach several ports or volumes at once."""
-    deadline = trio.current_time() + WAIT_S_MAX
-    while True:
+async def ask_when_idle(
+    call: Call, operation: Request[A], timeout_s: float | None = None, interval_s: float = BUSY_RETRY_S
+) -> A:
+    """Send a request, and again while other work holds the same thing, by default for `WAIT_S_MAX`.
+
+    Clients attach several ports or volumes at once.
+    """
+    async for _ in polls(WAIT_S_MAX if timeout_s is None else timeout_s, interval_s):
         try:
             return await call.ask(operation)
         except ServiceError as error:
-            if error.kind is not ErrorKind.BUSY or trio.current_time() > deadline:
+            if error.kind is not ErrorKind.BUSY:
                 raise
-        await trio.sleep(BUSY_RETRY_S)
+            refusal = error
+    raise refusal
 
 
 def heartbeat(hosts: Iterable[HostDetails]) -> str | None:

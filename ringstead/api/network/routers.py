@@ -5,6 +5,8 @@ has not confirmed the latest change. A router that libvirt hosts run moves when 
 """
 
 from __future__ import annotations
+import math
+from ringstead_common.trio_waiting import polls
 
 from typing import Final
 
@@ -82,8 +84,10 @@ def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
 async def _await_boot(call: Call) -> None:
     """A guest takes a NIC only once its tools run."""
     with trio.move_on_after(WAIT_S_MAX):
-        while (await ROUTERS.find(call))["status"] == "BUILD":  # noqa: ASYNC110 (the pool is polled too)
-            await trio.sleep(RETRY_S)
+        async for _ in polls(math.inf, RETRY_S):
+            router = await ROUTERS.find(call)
+            if router["status"] != "BUILD":
+                return
 
 
 @routes.post("", Rule.MEMBER, 201)

@@ -7,8 +7,8 @@ from typing import Final, TypeVar
 import trio
 
 from ringstead.api.core.call import Call
+from ringstead.api.core.cloud import ask_when_idle
 from ringstead.api.core.errors import ApiError
-from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.types import TaskState
 from scheduler.requests.base import Request as Operation
 from scheduler.requests.tasks import WaitForTask
@@ -36,11 +36,4 @@ async def finish(call: Call, task_id: int | None, project: str) -> None:
 
 async def in_turn(call: Call, operation: Operation[A]) -> A:
     """Ask again while the router is busy: it does one task at a time, and Terraform sends several at once."""
-    deadline = trio.current_time() + WAIT_S_MAX
-    while True:
-        try:
-            return await call.ask(operation)
-        except ServiceError as error:
-            if error.kind is not ErrorKind.BUSY or trio.current_time() > deadline:
-                raise
-        await trio.sleep(RETRY_S)
+    return await ask_when_idle(call, operation, WAIT_S_MAX, RETRY_S)

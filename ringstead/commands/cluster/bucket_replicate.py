@@ -17,6 +17,7 @@ from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, duration_text, print_table
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import Base, decimal_size_text, parse_size
+from ringstead_common.control_characters import escape_unprintable
 from ringstead_common.messages import short
 
 if TYPE_CHECKING:
@@ -235,7 +236,7 @@ def rules_text(link: Link) -> str:
 
 def printable(name: bytes) -> str:
     """A user's name for something, without characters that a terminal would act on."""
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in name.decode(errors="replace"))
+    return escape_unprintable(name.decode(errors="replace"))
 
 
 def rate_of(text: str | None) -> int | None:

@@ -67,8 +67,10 @@ def add(
         try:
             await sites.add_remote(name, server, projects, exists_ok=replace)
         except RemoteError as error:
-            advice = "" if ";" in str(error) else "; check the address" + " and the keys" * bool(error.status)
-            raise RingsteadError(f"{server.url}: {error}{advice}") from error
+            message = f"{server.url}: {error}"
+            if not error.advice:
+                message += "; check the address and the keys" if error.status else "; check the address"
+            raise RingsteadError(message) from error
 
     with_sites(data, config, run)
     click.echo(f"{name} accepts the keys; next: ringstead bucket replicate BUCKET --to {name}/BUCKET")

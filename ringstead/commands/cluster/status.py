@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import click
 
-from proxy.monitoring.health.forecast import Forecast, rough_duration
+from proxy.monitoring.health.forecast import Forecast
 from ringstead.commands.access import Target, open_cluster, run_command
 from ringstead.commands.cluster.daemon_output import daemon_table
 from ringstead.commands.cluster.device_status import (
@@ -33,6 +33,7 @@ from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.liveness import SilentService
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ProxyConfig
+from ringstead_common.duration_text import forecast_duration
 from storage_node.cluster_time import ClockReport
 
 if TYPE_CHECKING:
@@ -366,7 +367,7 @@ def _room_text(found: ClusterStatus) -> str:
 
 def _forecast_line(forecast: Forecast) -> str:
     growth = f"{size_text(round(forecast.bytes_per_day))} more a day, " if forecast.full_in_s else ""
-    return f"{forecast} ({growth}measured over {rough_duration(forecast.observed_s)})"
+    return f"{forecast} ({growth}measured over {forecast_duration(forecast.observed_s)})"
 
 
 def _verdict_json(verdict: HealthVerdict) -> dict[str, Any]:

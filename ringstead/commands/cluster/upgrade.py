@@ -6,7 +6,6 @@ A device's handshake tells both its release and its format (`storage_node.device
 from __future__ import annotations
 
 import json
-import threading
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,6 +18,7 @@ from ringstead.commands.output import print_table
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.processes.control import ask
 from ringstead.rings.in_force import devices_of_node, load_generations
+from ringstead_common.waiting import pause
 from storage_node.device.files import old_format
 from storage_node.errors import DeviceError
 from storage_node.wire.handshake import VERSION_MAX, Agreed
@@ -72,7 +72,7 @@ def finish(data: Path, config: Path | None) -> None:
             answer = ask(server, "enable_format", 60.0, name=device["device"], format=old_format.FORMAT)
             if "error" in answer:
                 raise RingsteadError(str(answer["error"]))
-            threading.Event().wait(_RECONNECT_S)
+            pause(_RECONNECT_S)
             click.echo(f"{device['device']} has format {old_format.FORMAT}.")
     _say_progress(_devices(data, config), data, config)
 

@@ -63,7 +63,10 @@ class Memory:
             if row is None:
                 self._database.execute("INSERT INTO import VALUES (?, ?, ?)", (_FORMAT, source, target))
         except sqlite3.OperationalError as error:
-            if "locked" in str(error):
+            if error.sqlite_errorcode & 0xFF in (
+                sqlite3.SQLITE_BUSY,
+                sqlite3.SQLITE_LOCKED,
+            ):  # the low byte is the kind
                 raise ClusterBusy(f"another import is running ({path} is in use)") from error
             raise RingsteadError(f"{path}: {error}") from error
         except sqlite3.DatabaseError as error:

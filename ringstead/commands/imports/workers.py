@@ -26,6 +26,7 @@ import click
 
 from ringstead.commands.imports.endpoints import Stopped
 from ringstead.commands.output import decimal_size_text, duration_text
+from ringstead_common.control_characters import escape_unprintable
 
 Task = Callable[[], None]
 TERMINAL_PERIOD_S: Final = 0.5
@@ -193,7 +194,7 @@ def show(text: str) -> None:
 
 def printable(text: str) -> str:
     """Names may have line ends and a terminal's control sequences."""
-    return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
+    return escape_unprintable(text)
 
 
 def progress_text(done: Amount, all_: Amount, lately: Amount, span_s: float) -> str:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import math
 import sys
-import threading
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 import click
@@ -38,6 +39,7 @@ from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
 from ringstead.rings.policy_advice import suggestion
 from ringstead.rings.progress_text import BALANCING, DEFAULT_RATES, progress_lines
+from ringstead_common.waiting import polls
 
 F = TypeVar("F", bound=Callable[..., Any])
 _POLL_S: Final = 1.0
@@ -74,12 +76,10 @@ def plan(as_json: bool) -> None:
 def apply(yes: bool, rate: str | None, wait: bool) -> None:
     """Approve changes of nodes and disks, and move data. It shows the plan first."""
     node = this_node()
-    found = survey(node, removing=True)
-    for _ in range(_STARTING_POLLS):
+    for _ in islice(polls(math.inf, _POLL_S), _STARTING_POLLS + 1):
+        found = survey(node, removing=True)
         if not any(member.number in found.reports for member, _ in found.missing(found.record.members)):
             break
-        threading.Event().wait(_POLL_S)
-        found = survey(node, removing=True)
     change = _carry_out(node, found, found.record.members, yes, rate, balance_groups=True)
     if wait:
         _wait(node)
@@ -102,9 +102,10 @@ def drain(name: str, disk: str | None, undo: bool, yes: bool, rate: str | None, 
     _carry_out(node, found, found.drained(member, chosen, undo=undo), yes, rate)
     if wait:
         _wait(node)
-        while not undo and survey(node).holds_data(chosen):
+        for _ in polls(math.inf, 5 * _POLL_S):
+            if undo or not survey(node).holds_data(chosen):
+                break
             click.echo("the old copies are being removed")
-            threading.Event().wait(5 * _POLL_S)
     if not undo:
         words = f"{member.name} --disk {disk}" if disk else member.name
         click.echo(f"{'Now' if wait else 'When it is drained,'} `ringstead node leave {words}` takes it out.")
@@ -270,7 +271,9 @@ def _wait(node: Node) -> None:
     settings, generations = node.proxy(), load_generations(node.directory.ring_file)
     said = ""
     moves = follow_move(settings, generations)
-    while not node.left_file.exists():
+    for _ in polls(math.inf, _POLL_S):
+        if node.left_file.exists():
+            return
         found = next(moves)
         text = progress_lines(found)
         if not found.under_way:
@@ -284,8 +287,8 @@ def _wait(node: Node) -> None:
                     return
                 text = said
         if text != said:
-            click.echo(said := text)
-        threading.Event().wait(_POLL_S)
+            click.echo(text)
+            said = text
 
 
 COMMANDS: Final = (plan, apply, drain, set_class, leave)

@@ -1,6 +1,8 @@
 """`ringstead node cluster-address`: one address for clients, which follows a healthy node."""
 
 from __future__ import annotations
+import math
+from ringstead_common.trio_waiting import polls
 
 import ipaddress
 import json
@@ -47,11 +49,10 @@ def set_(text: str) -> None:
         await registry.set_cluster_address(address)
         click.echo("Waiting for a node to take it.", err=True)
         with trio.move_on_after(TAKE_S_MAX):
-            while True:
+            async for _ in polls(math.inf, 1):
                 for member, state in (await _ask_all(node, members, {"do": "address"})).items():
                     if state.get("held") and state["address"] == address:
                         return member
-                await trio.sleep(1)
         raise RingsteadError(
             "the address is set, but no node has taken it; `ringstead node cluster-address show` says why"
         )

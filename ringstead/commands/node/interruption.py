@@ -7,7 +7,6 @@ leaves a moment for Ctrl-C.
 from __future__ import annotations
 
 import sys
-import threading
 from typing import Final
 
 import click
@@ -22,6 +21,7 @@ from ringstead.node import launch
 from ringstead.node.state import Node
 from ringstead.processes.findings import printable
 from ringstead.processes.ring_disks import health_of
+from ringstead_common.waiting import pause
 
 CHECK_S_MAX: Final = 20.0
 PAUSE_S: Final = 5.0
@@ -41,7 +41,7 @@ def warn_of_restart(node: Node) -> None:
     click.echo(f"Clients that use only {node.member.place.address} are interrupted until it is back.", err=True)
     if warnings and sys.stdin.isatty() and sys.stdout.isatty():
         click.echo(f"It begins in {PAUSE_S:g} s; Ctrl-C cancels it.")
-        threading.Event().wait(PAUSE_S)
+        pause(PAUSE_S)
 
 
 async def _warnings(node: Node) -> list[str]:

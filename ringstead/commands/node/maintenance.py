@@ -15,7 +15,6 @@ Invariants:
 from __future__ import annotations
 
 import json
-import threading
 import time
 from collections.abc import Callable, Collection
 from functools import partial
@@ -35,7 +34,7 @@ from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.health.loss import may_stop
 from ringstead.node.controllers.roles import ControllerState, ask_controller, list_controllers
 from ringstead.node.maintenance import CONFIRM_S, POLL_S, Permission
-from ringstead_common.waiting import pause
+from ringstead_common.waiting import pause, polls
 from scheduler.requests.base import Request
 from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
 from scheduler.requests.tasks import WaitForTask
@@ -124,17 +123,15 @@ class _Maintenance:
         """Wait until `obstacle` returns nothing. It is asked again during a failover."""
         progress = Progress()
         try:
-            while True:
+            for _ in polls(self._deadline_s - time.monotonic(), POLL_S):
                 try:
                     reason = obstacle()
                 except ClusterDown as error:
                     reason = str(error)
                 if not reason:
                     return
-                if time.monotonic() >= self._deadline_s:
-                    raise RingsteadError(f"the time is up, and {reason}")
                 progress.show(f"waiting: {reason}")
-                threading.Event().wait(POLL_S)
+            raise RingsteadError(f"the time is up, and {reason}")
         finally:
             progress.clear()
 

@@ -21,6 +21,7 @@ from storage_node.device.upkeep.compaction import Compaction, Move, Pacer
 from storage_node.device.upkeep.unused_files import RemoveBlobs, SweepOrphans
 from storage_node.device.upkeep.work import Progress, SteppedWork, Steps, UpkeepJob, drive
 from storage_node.device.writes.batch import ROOM_FOR_ALL
+from storage_node.errors import is_disk_full
 
 if TYPE_CHECKING:
     from storage_node.device.files.index import OpenEnvironment
@@ -217,7 +218,7 @@ class Upkeep:
         """See CheckpointOwner. Without room it is tried again; anything else is the disk's end."""
         self.changed_at_ms = self.changed_at_ms or self._now_ms()
         self._retry_at_ms = self._now_ms() + CHECKPOINT_RETRY_MS
-        if not isinstance(error, lmdb.MapFullError) and "No space left" not in str(error):
+        if not isinstance(error, lmdb.MapFullError) and not is_disk_full(error):
             self._parts.put_up_fence(Fence(f"the index can't be written: {error}", None))
 
     def clear_away(self) -> None:

@@ -216,6 +216,6 @@ async def _save(visit: Visit, name: str, projects: Sequence[str], *, exists_ok: 
     except RemoteError as error:
         if error.code:  # the server's own message may repeat the access key
             raise Refused(f"{server.url} answers {error.code[:64]}. Check the keys and the region.", 409) from None
-        advice = "" if ";" in str(error) else " Check the address."
+        advice = "" if error.advice else " Check the address."
         raise Refused(f"{server.url}: {error}.{advice}", 409, field="url") from None
     return server.url

@@ -6,12 +6,13 @@ import re
 from typing import Final
 
 from ringstead.api.console.cloud import things
-from ringstead.api.console.cloud.backups import DAY_S, TABS
+from ringstead.api.console.cloud.backups import TABS
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Done, Field, Form, Page, Refused, Table, Time, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
+from ringstead_common.duration_text import exact_duration
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.records.volume.backups import ScheduleRecord
 from scheduler.requests.backups import CreateSchedule, DeleteSchedule, ListSchedules, SetSchedule
@@ -20,13 +21,13 @@ routes = Routes()
 
 _PATH: Final = "/backups/schedules"
 _KEPT: Final = {"keep_last": "newest", "keep_daily": "daily", "keep_weekly": "weekly", "keep_monthly": "monthly"}
-_UNITS_S: Final = {"day": DAY_S, "hour": 3600, "minute": 60, "second": 1}
+
 _NAMES_SHOWN: Final = 5
 
 
-def _duration(seconds: int) -> str:
-    count, unit = next((seconds // size, unit) for unit, size in _UNITS_S.items() if seconds % size == 0)
-    return f"{count} {unit}{'s' * (count != 1)}" if seconds else "Never"
+def _period_text(period_s: int) -> str:
+    """Write a schedule's period in words. 0 is "Never"."""
+    return exact_duration(period_s, in_words=True) if period_s else "Never"
 
 
 @routes.page(_PATH, "Schedules", cloud("backup-schedule.list"))
@@ -41,7 +42,7 @@ async def schedules(visit: Visit) -> Page:
                 if one.covers[_NAMES_SHOWN:]
                 else ", ".join(one.covers) or Badge("nothing", "warn")
             ),
-            "Every": lambda one: _duration(one.record.every_s),
+            "Every": lambda one: _period_text(one.record.every_s),
             "Keeps": lambda one: ", ".join(
                 f"{getattr(one.record, name)} {word}" for name, word in _KEPT.items() if getattr(one.record, name)
             ),
@@ -61,7 +62,9 @@ async def _form(visit: Visit) -> Form:
     old = things.the_named(visit, found) if visit.path.endswith("/edit") else ScheduleRecord("", "", "")
 
     def period(name: str, label: str, *hours: int) -> Field:
-        choices = {str(one): _duration(one) for one in sorted({getattr(old, name), *(hour * 3600 for hour in hours)})}
+        choices = {
+            str(one): _period_text(one) for one in sorted({getattr(old, name), *(hour * 3600 for hour in hours)})
+        }
         return things.select(name, label, choices, str(getattr(old, name)), advanced=name != "every_s")
 
     volumes = await things.volume_choices(visit, detached=False)

@@ -16,7 +16,6 @@ from typing import Final
 
 import trio
 
-from proxy.monitoring.health.forecast import rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import HealthVerdict, Level
 from proxy.sites.watch import trouble_text
@@ -55,6 +54,7 @@ from ringstead.processes.findings import Finding, worst_first
 from ringstead.processes.ring_disks import of_objects_only, ring_findings
 from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.duration_text import forecast_duration
 from scheduler.answers.projects import QuotaDetails
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.pools.safety.ring import RingHealth
@@ -248,7 +248,7 @@ async def _capacity(visit: Visit, parts: _Parts) -> None:
     samples = await history.samples()
     ahead, note = await history.soonest(room, layouts), "No forecast yet"
     if ahead is not None:
-        note = "Not filling up" if ahead.full_in_s is None else f"Full in about {rough_duration(ahead.full_in_s)}"
+        note = "Not filling up" if ahead.full_in_s is None else f"Full in about {forecast_duration(ahead.full_in_s)}"
         if ahead.soon:
             parts.concerns.append(Link(f"{note}: add devices or delete data.", "/devices"))
         left = {"Now": [*(one.room_bytes for one in samples), room.size_bytes]}

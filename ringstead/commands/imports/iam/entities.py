@@ -26,6 +26,7 @@ from proxy.identity.users import InvalidUser, check_key_pair
 from ringstead.commands.imports.iam.actions import covered
 from ringstead.commands.imports.iam.export import Export, Key, Statement
 from ringstead.commands.imports.iam.policies import lists_all_buckets, translate
+from ringstead_common.control_characters import C0, replace_control
 
 NAME_TAG: Final = "minio-name"
 _BUILT_IN: Final = "arn:aws:iam::aws:policy/"
@@ -175,7 +176,7 @@ class Conversion:
         self._warn_if_stricter(key.policy or (), f"key {name}")
         described = AccessKey(
             name,
-            re.sub(r"[\x00-\x1f]", " ", key.note).encode()[:NOTE_BYTES_MAX].decode(errors="ignore"),
+            replace_control(key.note, C0, " ").encode()[:NOTE_BYTES_MAX].decode(errors="ignore"),
             user.created_us,
             disabled=not (key.enabled and is_user_enabled),
             expires_us=key.expires_us,

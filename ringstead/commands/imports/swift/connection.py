@@ -27,7 +27,7 @@ from urllib.parse import urlsplit
 from ringstead.commands.imports.endpoints import CONNECT_TIMEOUT_S, READ_TIMEOUT_S, Failure
 from ringstead.errors import UsageError
 from ringstead_common.messages import short
-from storage_node.tls_trust import client_context
+from ringstead_common.tls import client_context
 
 DOCUMENT_BYTES_MAX: Final = 64 * 1024**2
 """The size of a listing's page, a manifest or a catalog."""
