@@ -24,7 +24,7 @@ _ORIGIN: Final = re.compile(r"([\w+]+://)(?:[^/?#]*@)?([^/?#]*)")
 
 
 class ActionKind(Enum):
-    """The first pattern that matches a whole URL decides."""
+    """What an action's URL asks for. The values are patterns, and the first that matches a whole URL decides."""
 
     LOG = r"log:(//)?"
     MAIL = r"mailto:(?=.{,254}$)[\w+'=-]+(\.[\w+'=-]+)*@[\w-]+(\.[\w-]+)*"
@@ -34,7 +34,7 @@ class ActionKind(Enum):
 
 
 def kind_of(url: str) -> ActionKind:
-    """Raises RequestError."""
+    """Return the kind of action that a URL stands for. Raises RequestError if it is not supported."""
     for kind in ActionKind:
         if re.fullmatch(kind.value, url, re.ASCII):
             return kind
@@ -47,8 +47,13 @@ def kind_of(url: str) -> ActionKind:
 
 
 def without_secret(url: str) -> str:
+    """Return an action's URL as anyone may see it: of an HTTP URL, only scheme and host. Raises RequestError."""
     kind = kind_of(url)
-    return _origin(url) + "/signal" * (kind is ActionKind.SIGNAL) if url.startswith(("http", "trust+http")) else url
+    if kind is ActionKind.SIGNAL:
+        return f"{_origin(url)}/signal"
+    if kind is ActionKind.WEBHOOK:
+        return _origin(url)
+    return url
 
 
 def without_signal_secret(url: str) -> str:
@@ -69,29 +74,35 @@ def with_signal_secrets(given: Sequence[object], stored: Sequence[str]) -> list[
 
 
 def _origin(url: str) -> str:
-    return f"{found[1]}{found[2]}/..." if (found := _ORIGIN.match(url)) else url
+    """Return the URL as `scheme://host/...`, without user, path and query. Text of another form stays as it is."""
+    found = _ORIGIN.match(url)
+    return f"{found[1]}{found[2]}/..." if found else url
 
 
 def receiver_of(url: str) -> str:
-    """Tells an alarm's actions apart in the outbox."""
+    """Return a short hash of an action's URL. It tells an alarm's actions apart in the outbox, and reveals no secret."""
     return hashlib.sha256(url.encode()).hexdigest()[:16]
 
 
 def check_allowed(url: str, allowed: SelfService) -> None:
-    """Raises RequestError."""
-    kind, address = kind_of(url), url.removeprefix("mailto:")
+    """Raise RequestError for an unsupported action, and for a webhook or mail address that the operator does not allow."""
+    kind = kind_of(url)
     if kind is ActionKind.WEBHOOK and not allowed.alarm_webhooks.admits_url(url):
         raise RequestError(
             f"alarms may not call {short(_origin(url))}; ask the operator to add it to alarm_webhook_allow"
         )
-    if kind is ActionKind.MAIL and not any(fnmatchcase(address.lower(), p.lower()) for p in allowed.alarm_recipients):
-        raise RequestError(f"alarms may not send mail to {address}; ask the operator to add it to alarm_mail_allow")
+    if kind is ActionKind.MAIL:
+        address = url.removeprefix("mailto:")
+        if not any(fnmatchcase(address.lower(), pattern.lower()) for pattern in allowed.alarm_recipients):
+            raise RequestError(f"alarms may not send mail to {address}; ask the operator to add it to alarm_mail_allow")
 
 
 def seal_actions(secrets: PoolSecrets, alarm_id: str, settings: Mapping[str, Any]) -> bytes:
-    return secrets.seal_json(f"action list of alarm {alarm_id}", {key: settings[key] for key in ACTION_LISTS.values()})
+    """Return the lists of actions in an alarm's settings, encrypted for storing in that alarm's record."""
+    lists = {key: settings[key] for key in ACTION_LISTS.values()}
+    return secrets.seal_json(f"action list of alarm {alarm_id}", lists)
 
 
 def open_actions(secrets: PoolSecrets, alarm: AlarmRecord) -> dict[str, Sequence[str]]:
-    """The URLs by the name of their setting. Raises SecretUnreadable."""
+    """Decrypt an alarm's actions, and return their URLs by the name of their setting. Raises SecretUnreadable."""
     return dict(secrets.open_json(f"action list of alarm {alarm.id}", alarm.sealed_actions or b""))

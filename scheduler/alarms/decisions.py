@@ -31,6 +31,8 @@ NAMED_MAX: Final = 10
 """The values, servers or members that one sentence lists."""
 _HIGH_STATE: Final = {"gt": ALARM, "ge": ALARM, "lt": OK, "le": OK}
 """By comparison: the state that a high load leads to."""
+_DISPOSITIONS: Final[Mapping[str | None, str]] = {ALARM: "outside", OK: "inside"}
+"""By state: Aodh's word for where the values lie."""
 _Aggregate = Callable[[Sequence[float]], float]
 
 
@@ -38,20 +40,29 @@ def _mean(values: Sequence[float]) -> float:
     return sum(values) / len(values)
 
 
-_METHODS: Final[Mapping[str, tuple[_Aggregate, _Aggregate]]] = {
-    "mean": (_mean, _mean),
-    "min": (min, min),
-    "max": (max, max),
-    "sum": (_mean, sum),
-    "median": (median, median),
-    "last": (lambda values: values[-1], _mean),
+class _Method(NamedTuple):
+    """An aggregation method: first over one server's samples in a period, then over the servers."""
+
+    over_time: _Aggregate
+    over_servers: _Aggregate
+
+
+_METHODS: Final[Mapping[str, _Method]] = {
+    "mean": _Method(_mean, _mean),
+    "min": _Method(min, min),
+    "max": _Method(max, max),
+    "sum": _Method(_mean, sum),
+    "median": _Method(median, median),
+    "last": _Method(lambda values: values[-1], _mean),
 }
-"""The function over one server's samples in a period, and the function over the servers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """With the state None, the alarm stays as it is and repeats no action. `data` is Aodh's `reason_data`."""
+    """The state that an alarm should have, and why. `data` is Aodh's `reason_data`.
+
+    With the state None, the alarm stays as it is and repeats no action.
+    """
 
     state: str | None
     reason: str
@@ -67,39 +78,48 @@ class Reading(NamedTuple):
 
 
 def reading(rule: AlarmRule, server: ServerRecord, periods: Sequence[Sequence[float]], now_s: float) -> Reading:
-    """From the measured slots of each period. A period needs more than half of its slots."""
-    meter, over_time = METERS[rule.metric], _METHODS[rule.aggregation_method.removeprefix(RATE)][0]
-    scale = meter.scale * (rule.granularity if meter.is_counter else 1) / (getattr(server, meter.share_of, 1) or 1)
-    half = rule.granularity // slot_s(rule.window_s) // 2
-    values = [over_time(slots) * scale if len(slots) > half else None for slots in periods]
-    return Reading(server.name, values, 0 <= now_s - server.created_s < rule.window_s + GRACE_S)
+    """Return a server's value in each period, in the metric's unit.
+
+    `periods` has the measured slots of each period. One has no value unless more than half of its slots were measured.
+    """
+    meter = METERS[rule.metric]
+    over_time = _METHODS[rule.aggregation_method.removeprefix(RATE)].over_time
+    counted_s = rule.granularity if meter.is_counter else 1
+    capacity = getattr(server, meter.share_of, 1) or 1
+    scale = meter.scale * counted_s / capacity
+    half_of_slots = rule.granularity // slot_s(rule.window_s) // 2
+    values = [over_time(slots) * scale if len(slots) > half_of_slots else None for slots in periods]
+    age_s = now_s - server.created_s
+    return Reading(server.name, values, is_new=0 <= age_s < rule.window_s + GRACE_S)
 
 
 def decide_threshold(rule: AlarmRule, readings: Sequence[Reading], previous: str) -> Decision:
-    """`readings` has every server that should be running, measured or not."""
+    """Decide the state of a threshold alarm whose state is now `previous`.
+
+    `readings` has every server that should be running, measured or not.
+    """
     if not readings:
         return Decision(NO_DATA, "It watches no running server")
-    over_servers = _METHODS[rule.aggregation_method.removeprefix(RATE)][1]
-    columns = ([v for v in column if v is not None] for column in zip(*(each.values for each in readings), strict=True))
-    values = [round(over_servers(column), 3) if column else None for column in columns]
+    values = _group_values(rule, readings)
     crossed = [compare(rule.comparison_operator, value, rule.threshold) for value in values]
-    is_inside = not any(crossed) or (previous == NO_DATA and not crossed[-1])
-    state = NO_DATA if None in values else ALARM if all(crossed) else OK if is_inside else None
-
+    state = _state_of(values, crossed, previous)
     reason = "" if state == NO_DATA else _values_text(rule, values, sum(crossed), len(readings))
-    if unmeasured := [each for each in readings if None in each.values]:
+
+    unmeasured = [each for each in readings if None in each.values]
+    if unmeasured:
         names = _listed([each.name for each in unmeasured])
-        if state == _HIGH_STATE.get(rule.comparison_operator, ""):
+        shows_high_load = state == _HIGH_STATE.get(rule.comparison_operator, "")
+        if shows_high_load:
             reason += f"; data is missing for {names}"
         else:
-            agrees = all(c == (previous == ALARM) for c, v in zip(crossed, values, strict=True) if v is not None)
-            can_wait = all(each.is_new or (agrees and each.values[-1] is not None) for each in unmeasured)
-            state, reason = None if can_wait and previous != NO_DATA else NO_DATA, f"Data is missing for {names}"
+            state = None if _can_keep_state(unmeasured, values, crossed, previous) else NO_DATA
+            reason = f"Data is missing for {names}"
     elif state is None and previous == NO_DATA:
-        state, reason = NO_DATA, "The limit is crossed, but not yet in every period"
+        state = NO_DATA
+        reason = "The limit is crossed, but not yet in every period"
     data = {
         "type": "threshold",
-        "disposition": "outside" if state == ALARM else "inside" if state == OK else "unknown",
+        "disposition": _DISPOSITIONS.get(state, "unknown"),
         "count": len(values),
         "most_recent": values[-1],
         "values": values,
@@ -110,18 +130,65 @@ def decide_threshold(rule: AlarmRule, readings: Sequence[Reading], previous: str
     return Decision(state, reason, data)
 
 
+def _group_values(rule: AlarmRule, readings: Sequence[Reading]) -> list[float | None]:
+    """Return each period's value over all servers that were measured in it; None if no server was."""
+    over_servers = _METHODS[rule.aggregation_method.removeprefix(RATE)].over_servers
+    values: list[float | None] = []
+    for period in zip(*(each.values for each in readings), strict=True):
+        measured = [value for value in period if value is not None]
+        values.append(round(over_servers(measured), 3) if measured else None)
+    return values
+
+
+def _state_of(values: Sequence[float | None], crossed: Sequence[bool], previous: str) -> str | None:
+    """Return the state that the periods' values lead to, or None if they disagree.
+
+    `crossed` says for each period whether it is beyond the limit. An alarm without a state is ok if the newest is not.
+    """
+    if None in values:
+        return NO_DATA
+    if all(crossed):
+        return ALARM
+    if not any(crossed):
+        return OK
+    if previous == NO_DATA and not crossed[-1]:
+        return OK
+    return None
+
+
+def _can_keep_state(
+    unmeasured: Sequence[Reading], values: Sequence[float | None], crossed: Sequence[bool], previous: str
+) -> bool:
+    """Return whether an alarm may keep its state although these servers have gaps.
+
+    Each of them must be new, or be measured again while all known periods agree with that state.
+    """
+    if previous == NO_DATA:
+        return False
+    was_crossed = previous == ALARM
+    known = [is_crossed for is_crossed, value in zip(crossed, values, strict=True) if value is not None]
+    agrees = all(is_crossed == was_crossed for is_crossed in known)
+    return all(each.is_new or (agrees and each.values[-1] is not None) for each in unmeasured)
+
+
 def _values_text(rule: AlarmRule, values: Sequence[float | None], crossed_count: int, server_count: int) -> str:
-    shown = ", ".join(number_text(each) for each in values[-NAMED_MAX:] if each is not None)
-    of = f" of {server_count} servers" if server_count > 1 else ""
+    """Return a decision's reason, such as `cpu_util of 3 servers was above 80 % in 1 of 2 periods: 70, 95 %`."""
     unit = METERS[rule.metric].unit
+    subject = f"{rule.metric} of {server_count} servers" if server_count > 1 else rule.metric
+    verb = "was" if crossed_count else "was not"
     limit = f"{RELATIONS[rule.comparison_operator]} {number_text(rule.threshold)} {unit}"
     share = f" in {crossed_count} of {len(values)} periods" if 0 < crossed_count < len(values) else ""
-    earlier = "…, " * (len(values) > NAMED_MAX)
-    return f"{rule.metric}{of} was {'' if crossed_count else 'not '}{limit}{share}: {earlier}{shown} {unit}"
+    shown = ", ".join(number_text(each) for each in values[-NAMED_MAX:] if each is not None)
+    if len(values) > NAMED_MAX:
+        shown = f"…, {shown}"
+    return f"{subject} {verb} {limit}{share}: {shown} {unit}"
 
 
 def decide_members(members: Sequence[MemberRecord], is_up: Mapping[str, bool], now_s: float) -> Decision:
-    """`is_up` has the members that a health monitor has checked."""
+    """Decide the state of an alarm on a pool's members: it fires if an enabled one fails its health check, and is not new.
+
+    `is_up` has the members that a health monitor has checked.
+    """
     checked = [each for each in members if each.enabled and each.id in is_up]
     if not checked:
         return Decision(NO_DATA, "No member of the pool has been checked; it needs a health monitor and a live host")
@@ -137,4 +204,8 @@ def decide_members(members: Sequence[MemberRecord], is_up: Mapping[str, bool], n
 
 
 def _listed(names: Sequence[str]) -> str:
-    return ", ".join(sorted(names)[:NAMED_MAX]) + f" and {len(names) - NAMED_MAX} more" * (len(names) > NAMED_MAX)
+    """Return the names in order, with commas. Those beyond NAMED_MAX are only counted."""
+    text = ", ".join(sorted(names)[:NAMED_MAX])
+    if len(names) > NAMED_MAX:
+        text += f" and {len(names) - NAMED_MAX} more"
+    return text

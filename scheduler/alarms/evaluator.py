@@ -73,17 +73,20 @@ _VERSIONS: Final = select(*_TABLE.c["id", "revision", "updated_s", "acted_s"]).w
 
 @dataclass
 class _Round:
-    """The decisions of one round that have yet to be written. `spent` has each project's cost, `slot_count` all reading."""
+    """The state of one round of evaluation. Costs are in slots: one is the work of reading one sample."""
 
     observer: Observer
     now_s: float
     decided: list[tuple[AlarmRecord, Decision]] = field(default_factory=list)
+    """The decisions that have yet to be written."""
     spent: Counter[str] = field(default_factory=Counter)
+    """By project: the cost of its alarms and their actions so far."""
     slot_count: int = 0
+    """The cost of all evaluations so far, without their actions."""
 
 
 class Evaluator:
-    """`on_commit` is called after alarms may have acted."""
+    """Evaluates all enabled alarms in rounds, while it has the lease. `on_commit` is called after alarms may have acted."""
 
     def __init__(self, controller: Controller, firing: Firing, on_commit: Callable[[], None]) -> None:
         self._controller = controller
@@ -92,6 +95,7 @@ class Evaluator:
         self._on_commit = on_commit
         self._lease = StandingLease(ALARMS, LOCK, controller.name, controller.tools)
         self._gap_began_s: dict[str, float] = {}
+        """By id of an alarm that still has a state: since when its data has been missing, on trio's clock."""
         self._alarms: dict[str, AlarmRecord] = {}
         """The enabled ones. Those that have waited longest for their turn come first."""
         self._is_full = False
@@ -100,20 +104,30 @@ class Evaluator:
         self._errors: list[Exception] = []
 
     async def run(self) -> None:
+        """Evaluate the alarms every ROUND_S, until cancelled."""
         await self._tools.jobs.repeat("alarms", self.run_once, ROUND_S)
 
     async def run_once(self) -> None:
-        self._errors, self._is_full = [], not self._is_full
+        """Run one round: decide and commit the threshold and member-health alarms, then fire event alarms.
+
+        It does nothing without enabled alarms or without the lease. An alarm's error is raised when the others are done.
+        """
+        self._errors = []
+        self._is_full = not self._is_full
         servers = await self._controller.read(self._begin)
         if servers is None or await self._lease.keep() is None:
             self._observers.clear()
             return
-        self._observers[self._is_full] = Observer(self._controller, servers, self._observers.get(self._is_full))
-        decided = await self._decide_all(self._observers[self._is_full])
+        observer = Observer(self._controller, servers, previous=self._observers.get(self._is_full))
+        self._observers[self._is_full] = observer
+        decided = await self._decide_all(observer)
         await self._commit_all(decided)
+
         event_alarms = [each for each in self._alarms.values() if each.type == EVENT]
-        if event_alarms and await self._rehearse_all(event_alarms) and await self._controller.request(self._on_events):
-            self._on_commit()
+        if event_alarms and await self._rehearse_all(event_alarms):
+            had_events = await self._controller.request(self._on_events)
+            if had_events:
+                self._on_commit()
         if self._errors:
             raise self._errors[0]
 
@@ -129,25 +143,34 @@ class Evaluator:
             self._errors.append(error)
 
     def _begin(self, connection: Connection) -> list[ServerRecord] | None:
-        """Returns all servers, or None if there is nothing to evaluate."""
+        """Refresh the enabled alarms in memory, and return all servers. Return None if no alarm is enabled."""
         self._read_alarms(connection)
         if not self._alarms:
             return None
         return [each.record for each in self._controller.servers.read(connection)]
 
     def _read_alarms(self, connection: Connection) -> None:
+        """Bring the enabled alarms in memory up to date. Only those that have changed are read in full."""
         versions = {row[0]: row for row in stored_rows(connection, _VERSIONS, {})}
-        kept = {k: a for k, a in self._alarms.items() if versions.get(k) == (k, a.revision, a.updated_s, a.acted_s)}
-        self._gap_began_s = {key: each for key, each in self._gap_began_s.items() if key in kept}
-        changed = store.find_all(connection, AlarmRecord, sorted(versions.keys() - kept.keys()))
-        self._alarms = kept | {each.id: each for each in changed if each.enabled}
+        unchanged = {
+            key: alarm
+            for key, alarm in self._alarms.items()
+            if versions.get(key) == (key, alarm.revision, alarm.updated_s, alarm.acted_s)
+        }
+        self._gap_began_s = {key: began_s for key, began_s in self._gap_began_s.items() if key in unchanged}
+        changed = store.find_all(connection, AlarmRecord, sorted(versions.keys() - unchanged.keys()))
+        self._alarms = unchanged | {alarm.id: alarm for alarm in changed if alarm.enabled}
 
     def _has_lease(self, connection: Connection) -> bool:
+        """Take the evaluator's lock for this transaction, and return whether this controller still holds the lease."""
         store.lock_name(connection, LOCK)
         return self._lease.lease is not None and self._lease.lease.is_held(connection)
 
     async def _attempt(self, alarm: AlarmRecord, step: Callable[[], Awaitable[object]]) -> bool:
-        """Run a step of one alarm, or hold the alarm. False if its turn has not come."""
+        """Run a step of one alarm as a recorded attempt, so that a controller's death in it counts against that alarm.
+
+        An alarm with too many deaths is disabled instead. Returns False if its turn has not come.
+        """
         await self._lease.keep()  # a careful round can be long
         try:
             async with self._lease.step(alarm.id, repr(alarm.updated_s), TURN_WAIT_S):
@@ -160,6 +183,10 @@ class Evaluator:
         return True
 
     def _hold(self, alarm: AlarmRecord, transaction: TransactionContext) -> None:
+        """Disable an alarm in which controllers keep dying, and say so in its state and history.
+
+        Nothing happens if the lease is lost, or the alarm has changed since it was read.
+        """
         connection = transaction.connection
         if not self._has_lease(connection) or store.find(connection, AlarmRecord, alarm.id, lock=True) != alarm:
             return
@@ -170,66 +197,100 @@ class Evaluator:
         add_entry(transaction, alarm, TRANSITION, {"state": NO_DATA, "transition_reason": reason})
 
     async def _decide_all(self, observer: Observer) -> list[tuple[AlarmRecord, Decision]]:
-        """The decisions that have yet to be written."""
-        work, paused_at = _Round(observer, self._tools.now_s()), 0
+        """Decide the threshold and member-health alarms whose turn it is. Return the decisions that have yet to be written.
+
+        In a careful round, each decision is written at once instead.
+        """
+        this_round = _Round(observer, self._tools.now_s())
+        paused_at = 0
         for alarm in list(self._alarms.values()):
-            can_wait = not self._is_full and alarm.rule.metric and alarm.rule.granularity >= 60
-            if alarm.type == EVENT or can_wait or work.spent[alarm.project] >= SLOTS_MAX:
+            if not self._has_turn(this_round, alarm):
                 continue
-            self._alarms[alarm.id] = self._alarms.pop(alarm.id)
+            self._alarms[alarm.id] = self._alarms.pop(alarm.id)  # to the end of the line
             if self._lease.is_careful:
-                await self._attempt(alarm, partial(self._decide_and_commit, work, alarm))
+                await self._attempt(alarm, partial(self._decide_and_commit, this_round, alarm))
             else:
                 with self._isolated(alarm):
-                    await self._decide(work, alarm)
-            if work.slot_count - paused_at >= SLOTS_PER_PAUSE or alarm.rule.query:
-                paused_at = work.slot_count
+                    await self._decide(this_round, alarm)
+            if this_round.slot_count - paused_at >= SLOTS_PER_PAUSE or alarm.rule.query:
+                paused_at = this_round.slot_count
                 await trio.lowlevel.checkpoint()
-        return work.decided
+        return this_round.decided
 
-    async def _decide(self, work: _Round, alarm: AlarmRecord) -> None:
-        server_count, window_s = 1, alarm.rule.window_s
+    def _has_turn(self, this_round: _Round, alarm: AlarmRecord) -> bool:
+        """Return whether to decide the alarm in this round.
+
+        Event alarms are decided apart. Long periods wait for a full round, and a project's alarms stop at SLOTS_MAX.
+        """
+        if alarm.type == EVENT:
+            return False
+        has_long_periods = bool(alarm.rule.metric) and alarm.rule.granularity >= 60
+        if has_long_periods and not self._is_full:
+            return False
+        return this_round.spent[alarm.project] < SLOTS_MAX
+
+    async def _decide(self, this_round: _Round, alarm: AlarmRecord) -> None:
+        """Evaluate one alarm, if its time constraints allow it, and charge the cost to its project.
+
+        The decision is added to the round's if the alarm must act, or show a new reason.
+        """
+        server_count = 1
         try:
-            if is_within(alarm.time_constraints, work.now_s):
-                decision = await work.observer.decide(alarm)
+            if is_within(alarm.time_constraints, this_round.now_s):
+                decision = await this_round.observer.decide(alarm)
                 server_count = decision.data.get("servers", 1)
-                if self._acts(alarm, decision, work.now_s) or _has_new_reason(alarm, decision):
+                if self._acts(alarm, decision, this_round.now_s) or _has_new_reason(alarm, decision):
                     urls = self._firing.urls(alarm, decision.state or alarm.state)
-                    work.spent[alarm.project] += SLOTS_PER_ACTION * len(urls)
-                    work.decided.append((alarm, decision))
+                    this_round.spent[alarm.project] += SLOTS_PER_ACTION * len(urls)
+                    this_round.decided.append((alarm, decision))
         finally:
+            window_s = alarm.rule.window_s
             cost = server_count * (SLOTS_PER_SERVER + window_s // slot_s(window_s))
             cost += SLOTS_PER_TIME_CONSTRAINT * len(alarm.time_constraints)
-            work.spent[alarm.project] += cost
-            work.slot_count += cost
+            this_round.spent[alarm.project] += cost
+            this_round.slot_count += cost
 
-    async def _decide_and_commit(self, work: _Round, alarm: AlarmRecord) -> None:
-        await self._decide(work, alarm)
-        decided, work.decided = work.decided, []
+    async def _decide_and_commit(self, this_round: _Round, alarm: AlarmRecord) -> None:
+        """Evaluate one alarm, and write its decision at once."""
+        await self._decide(this_round, alarm)
+        decided = this_round.decided
+        this_round.decided = []
         await self._commit_all(decided)
 
     def _is_short_gap(self, alarm: AlarmRecord, decision: Decision) -> bool:
+        """Return whether an alarm that has a state has lacked data for less than GAP_S_MAX. It notes when a gap begins."""
         if decision.state != NO_DATA or alarm.state == NO_DATA:
             self._gap_began_s.pop(alarm.id, None)
             return False
-        return trio.current_time() - self._gap_began_s.setdefault(alarm.id, trio.current_time()) < GAP_S_MAX
+        now_s = trio.current_time()
+        began_s = self._gap_began_s.setdefault(alarm.id, now_s)
+        return now_s - began_s < GAP_S_MAX
 
     def _acts(self, alarm: AlarmRecord, decision: Decision, now_s: float) -> bool:
+        """Return whether the alarm must fire: its state changes, or its actions are due to be repeated.
+
+        It does not fire during a short gap in its data.
+        """
         if self._is_short_gap(alarm, decision):
             return False
         if decision.state != alarm.state:
             return decision.state is not None
+        if not alarm.repeat_actions or alarm.state == NO_DATA:
+            return False
         is_due = abs(now_s - alarm.acted_s) >= min(alarm.rule.granularity, REPEAT_S_MAX)
-        return (
-            alarm.repeat_actions and is_due and alarm.state != NO_DATA and bool(self._firing.urls(alarm, alarm.state))
-        )
+        return is_due and bool(self._firing.urls(alarm, alarm.state))
 
     async def _commit_all(self, decided: Sequence[tuple[AlarmRecord, Decision]]) -> None:
+        """Write the decisions, BATCH_MAX in each transaction."""
         for first in range(0, len(decided), BATCH_MAX):
             await self._controller.request(partial(self._commit, decided[first : first + BATCH_MAX]))
             self._on_commit()
 
     def _commit(self, decided: Sequence[tuple[AlarmRecord, Decision]], transaction: TransactionContext) -> None:
+        """Fire the alarms as decided, or only store their new reasons, if this controller still has the lease.
+
+        An alarm that has changed since it was read is skipped. An alarm's error undoes only its own writes.
+        """
         connection = transaction.connection
         if not self._has_lease(connection):
             return
@@ -243,7 +304,10 @@ class Evaluator:
                     self._firing.fire(transaction, alarm, decision)
 
     async def _rehearse_all(self, alarms: Sequence[AlarmRecord]) -> bool:
-        """Tell whether the event alarms may fire. They share one transaction, so a careful round first tries each alone."""
+        """In a careful round, try each event alarm alone and roll that back. Return whether they may now fire.
+
+        They fire in one shared transaction, in which a death could not be blamed on any one of them.
+        """
         if not self._lease.is_careful:
             return True
         for alarm in alarms:
@@ -252,6 +316,7 @@ class Evaluator:
         return True
 
     def _rehearse(self, alarm: AlarmRecord, transaction: TransactionContext) -> None:
+        """Fire one event alarm for the new events and roll that back, only to see whether the controller survives it."""
         if self._has_lease(transaction.connection):
             with transaction.connection.begin_nested() as savepoint:
                 self._take_events(transaction, [alarm])
@@ -265,22 +330,26 @@ class Evaluator:
         return self._take_events(transaction, self._alarms.values())
 
     def _take_events(self, transaction: TransactionContext, enabled: Iterable[AlarmRecord]) -> bool:
+        """Take the new events, and fire those event alarms among `enabled` that match. Return whether there were events."""
         connection = transaction.connection
-        alarms, events = defaultdict[str, list[AlarmRecord]](list), defaultdict[str, list[Event]](list)
-        for alarm in enabled:
-            if alarm.type == EVENT:
-                alarms[alarm.project].append(alarm)
+        event_alarms = [alarm for alarm in enabled if alarm.type == EVENT]
+        alarms_by_project = defaultdict[str, list[AlarmRecord]](list)
+        for alarm in event_alarms:
+            alarms_by_project[alarm.project].append(alarm)
         servers = (each.record for each in self._controller.servers.read(connection))
-        watched = {each.id: each for each in servers if each.project in alarms}
-        since_s = min((each.watching_s for own in alarms.values() for each in own), default=transaction.now_s)
-        image_projects = list(alarms) if self._tools.has_format_5() else []
+        watched = {server.id: server for server in servers if server.project in alarms_by_project}
+        since_s = min((alarm.watching_s for alarm in event_alarms), default=transaction.now_s)
+        image_projects = list(alarms_by_project) if self._tools.has_format_5() else []
+
+        events_by_project = defaultdict[str, list[Event]](list)
         for event in take_events(connection, watched, since_s, transaction.now_s, image_projects):
-            events[event.project].append(event)
-        for project, own in events.items():
-            self._fire_events(transaction, alarms[project], own)
-        return bool(events)
+            events_by_project[event.project].append(event)
+        for project, events in events_by_project.items():
+            self._fire_events(transaction, alarms_by_project[project], events)
+        return bool(events_by_project)
 
     def _fire_events(self, transaction: TransactionContext, alarms: list[AlarmRecord], events: list[Event]) -> None:
+        """Fire one project's event alarms for its events. An alarm's error undoes only its own writes."""
         connection = transaction.connection
         for alarm_id, decisions in decide_events(alarms, events).items():
             alarm = store.find(connection, AlarmRecord, alarm_id, lock=True)
@@ -291,5 +360,5 @@ class Evaluator:
 
 
 def _has_new_reason(alarm: AlarmRecord, decision: Decision) -> bool:
-    """Data is still missing, for another cause. That is shown, but runs no action."""
+    """Return whether data is still missing, but for another cause. That is shown, but runs no action."""
     return alarm.state == decision.state == NO_DATA and alarm.reason != decision.reason

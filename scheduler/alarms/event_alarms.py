@@ -27,42 +27,75 @@ MISSED: Final = Decision(NO_DATA, "Too many events came at once to check them; n
 
 
 def decide_events(alarms: Sequence[AlarmRecord], events: Sequence[Event]) -> dict[str, list[Decision]]:
-    """By the id of each alarm that fires."""
-    by_type = cache(lambda pattern: [each for each in events if covers(pattern, each.type)])
-    by_trait = defaultdict[tuple[str, str], list[Event]](list)
-    for event in events:
-        for name, value in event.traits.items():
-            by_trait[f"traits.{name}", str(value)].append(event)
+    """Return the decisions that one project's events lead to, by the id of each alarm that has any.
 
-    second_count = len({int(each.time_s) for each in events})
+    An alarm gets one for each event that fires it, or MISSED if it was too expensive to check.
+    """
+    index = _EventIndex(events)
+    armed = [alarm for alarm in alarms if alarm.repeat_actions or alarm.state != ALARM]
+    armed.sort(key=index.cost)
+    running_costs = accumulate(map(index.cost, armed))
+    checked_count = sum(total <= CHECKS_MAX for total in running_costs)
 
-    def candidates(alarm: AlarmRecord) -> list[Event]:
-        equal = (c for c in alarm.rule.query if (c["op"], c["type"]) == ("eq", "string") and "." in c["field"])
-        choices = [by_type(alarm.rule.event_type), *(by_trait[c["field"], c["value"]] for c in equal)]
-        return min(choices, key=len)
-
-    def cost(alarm: AlarmRecord) -> int:
-        count, per_second = len(candidates(alarm)), CHECKS_PER_TIME_CONSTRAINT * len(alarm.time_constraints)
-        return count * len(alarm.rule.query) + min(count, second_count) * per_second
-
-    def matching(alarm: AlarmRecord) -> Iterator[Event]:
-        is_open = cache(lambda second: is_within(alarm.time_constraints, second))
-        for each in candidates(alarm):
-            if each.time_s >= alarm.watching_s and matches(alarm.rule, each) and is_open(int(each.time_s)):
-                yield each
-
-    armed = sorted((each for each in alarms if each.repeat_actions or each.state != ALARM), key=cost)
-    checked_count = sum(total <= CHECKS_MAX for total in accumulate(map(cost, armed)))
-    missed = {each.id: [MISSED] for each in armed[checked_count:] if each.reason != MISSED.reason}
-    firing = [each for each in armed[:checked_count] if any(matching(each))]
+    firing = [alarm for alarm in armed[:checked_count] if any(index.matching(alarm))]
     share = max(1, FIRINGS_MAX // max(1, len(firing)))
-    return {each.id: _decisions(matching(each), share if each.repeat_actions else 1) for each in firing} | missed
+    decisions = {}
+    for alarm in firing:
+        decisions[alarm.id] = _decisions(index.matching(alarm), share if alarm.repeat_actions else 1)
+    for alarm in armed[checked_count:]:
+        if not _has_missed(alarm):
+            decisions[alarm.id] = [MISSED]
+    return decisions
+
+
+def _has_missed(alarm: AlarmRecord) -> bool:
+    """Return whether the alarm already says that it missed events. The stored reason is the only record of that."""
+    return alarm.reason == MISSED.reason
+
+
+class _EventIndex:
+    """The events of one round, by type and by the value of each trait."""
+
+    def __init__(self, events: Sequence[Event]) -> None:
+        self._of_type = cache(lambda pattern: [event for event in events if covers(pattern, event.type)])
+        self._by_trait = defaultdict[tuple[str, str], list[Event]](list)
+        for event in events:
+            for name, value in event.traits.items():
+                self._by_trait[f"traits.{name}", str(value)].append(event)
+        self._distinct_seconds = len({int(event.time_s) for event in events})
+
+    def cost(self, alarm: AlarmRecord) -> int:
+        """Estimate the checks that `matching` makes for this alarm."""
+        event_count = len(self._candidates(alarm))
+        condition_checks = event_count * len(alarm.rule.query)
+        checks_per_second = CHECKS_PER_TIME_CONSTRAINT * len(alarm.time_constraints)
+        return condition_checks + min(event_count, self._distinct_seconds) * checks_per_second
+
+    def matching(self, alarm: AlarmRecord) -> Iterator[Event]:
+        """Yield the events that match the alarm's rule and time constraints, and came since it has been watching."""
+        is_open = cache(lambda second: is_within(alarm.time_constraints, second))
+        for event in self._candidates(alarm):
+            if event.time_s >= alarm.watching_s and matches(alarm.rule, event) and is_open(int(event.time_s)):
+                yield event
+
+    def _candidates(self, alarm: AlarmRecord) -> list[Event]:
+        """Return the shortest indexed list that has all of the alarm's matches. It may have other events too."""
+        choices = [self._of_type(alarm.rule.event_type)]
+        for condition in alarm.rule.query:
+            is_text_equality = condition["op"] == "eq" and condition["type"] == "string"
+            if is_text_equality and "." in condition["field"]:
+                choices.append(self._by_trait[condition["field"], condition["value"]])
+        return min(choices, key=len)
 
 
 def _decisions(events: Iterator[Event], count_max: int) -> list[Decision]:
+    """Return a decision to fire for each of the first `count_max` events. The last one says if more events follow."""
     taken = list(islice(events, count_max))
-    more = " (and more events)" * any(events)
-    return [
-        Decision(ALARM, each.text + more * (each is taken[-1]), {"type": "event", "event": each.as_json()})
-        for each in taken
-    ]
+    has_more = any(events)
+    decisions = []
+    for event in taken:
+        reason = event.text
+        if has_more and event is taken[-1]:
+            reason += " (and more events)"
+        decisions.append(Decision(ALARM, reason, {"type": "event", "event": event.as_json()}))
+    return decisions

@@ -25,6 +25,7 @@ _OF_SERVERS: Final = {
     **{each: (each,) for each in ("pause", "unpause", "suspend", "resume", "shelve", "unshelve")},
     **{each: (each,) for each in ("resize", "rebuild", "rescue", "unrescue")},
 }
+"""By OpenStack's name of an operation on a server: the kinds of task, or actions of a task `power`, that do it."""
 OPERATIONS: Final = {
     **{work: f"compute.instance.{name}" for name, works in _OF_SERVERS.items() for work in works},
     "volume-create": "volume.create",
@@ -37,9 +38,12 @@ OPERATIONS: Final = {
     "backup-verify": "backup.verify",
     "backup-test": "backup.test",
 }
-"""By a task's kind, or by the action of a task `power`."""
+"""The name of the operation in events, by a task's kind or by the action of a task `power`."""
 STATE_CHANGE: Final = "compute.instance.update"
 IMAGE_CHANGE: Final = "image.update"
+_TEXT_TRAIT: Final = 1
+_INTEGER_TRAIT: Final = 2
+"""Aodh's codes for the type of a trait."""
 _PHASES: Final = ("start", "end", "error")
 EVENT_TYPES: Final = frozenset(
     {STATE_CHANGE, IMAGE_CHANGE, *(f"{name}.{phase}" for name in OPERATIONS.values() for phase in _PHASES)}
@@ -52,7 +56,7 @@ FIELDS: Final = ("event_type", "generated", *(f"traits.{name}" for name in TRAIT
 
 
 def parse_time(text: str) -> datetime:
-    """ISO 8601, by default in UTC. Raises ValueError."""
+    """Parse a time in ISO 8601. One without a zone is in UTC. Raises ValueError."""
     time = datetime.fromisoformat(text)
     return time if time.tzinfo else time.replace(tzinfo=UTC)
 
@@ -66,6 +70,8 @@ VALUE_TYPES: Final[Mapping[str, Callable[[str], object]]] = {
 
 
 class Event(NamedTuple):
+    """Something that happened to one resource of a project. `traits` describes the resource, with the names in TRAITS."""
+
     type: str
     project: str
     time_s: float
@@ -73,20 +79,28 @@ class Event(NamedTuple):
 
     @property
     def text(self) -> str:
-        change = f": from {self.traits['old_state']} to {self.traits['state']}" if self.type == STATE_CHANGE else ""
-        return f"Event {self.type} of {self.traits.get('name') or self.traits['resource_id']}{change}"
+        """The event in words, as the reason of the alarm that it fires."""
+        subject = self.traits.get("name") or self.traits["resource_id"]
+        text = f"Event {self.type} of {subject}"
+        if self.type == STATE_CHANGE:
+            text += f": from {self.traits['old_state']} to {self.traits['state']}"
+        return text
 
     def as_json(self) -> dict[str, Any]:
-        """As Aodh passes it on. Each trait has a name, a type (1 for text, 2 for an integer) and a value."""
+        """Return the event as Aodh passes it on. Each trait is a list of name, type and value."""
+        traits = [
+            [name, _INTEGER_TRAIT if isinstance(value, int) else _TEXT_TRAIT, value]
+            for name, value in self.traits.items()
+        ]
         return {
             "event_type": self.type,
             "generated": datetime.fromtimestamp(self.time_s, UTC).isoformat(),
-            "traits": [[name, 1 + isinstance(value, int), value] for name, value in self.traits.items()],
+            "traits": traits,
         }
 
 
 def covers(pattern: str, event_type: str) -> bool:
-    """An operation's name without a phase means its end."""
+    """Return whether a rule's pattern, with wildcards, matches a type of event. A name without a phase means its end."""
     return fnmatchcase(event_type, pattern) or event_type == f"{pattern}.end"
 
 
@@ -96,13 +110,19 @@ def needs_format_5(pattern: str) -> bool:
 
 
 def matches(rule: AlarmRule, event: Event) -> bool:
+    """Return whether the event is of the rule's type, and meets all of its conditions."""
     return covers(rule.event_type, event.type) and all(_holds(each, event) for each in rule.query)
 
 
 def _holds(condition: Mapping[str, str], event: Event) -> bool:
-    field, convert = condition["field"], VALUE_TYPES[condition["type"]]
-    found = event.traits.get(field.removeprefix("traits.")) if "." in field else event.as_json()[field]
+    """Return whether the event meets one condition. It does not if the field is missing, or is of another type."""
+    field = condition["field"]
+    convert = VALUE_TYPES[condition["type"]]
+    is_trait = "." in field
+    found = event.traits.get(field.removeprefix("traits.")) if is_trait else event.as_json()[field]
+    if found is None:
+        return False
     try:
-        return found is not None and compare(condition["op"], convert(str(found)), convert(condition["value"]))
+        return compare(condition["op"], convert(str(found)), convert(condition["value"]))
     except ValueError:
         return False

@@ -44,39 +44,48 @@ def take_events(
     now_s: float,
     image_projects: Collection[str] = (),
 ) -> list[Event]:
-    """The events that were not taken before, oldest first. Tasks that ended before `since_s` are skipped.
+    """Return the events that were not taken before, oldest first, and move the stored cursor past them.
 
-    Images are watched only in `image_projects`.
+    Tasks that ended before `since_s` are skipped. States are watched only of `servers`, and images only in
+    `image_projects`.
     """
     stored = store.find(connection, AlarmCursorRecord, _ROW)
     cursor = stored or AlarmCursorRecord(_ROW)
+    events: list[Event] = []
+
     floor, ended = _task_states(connection, cursor, since_s)
     changed = [int(key) for key, has_ended in ended.items() if cursor.tasks.get(key) != has_ended]
-    events = [
-        event
-        for task in sorted(store.find_all(connection, TaskRecord, changed), key=lambda task: task.id)
-        for event in _of_task(task, servers, is_new=str(task.id) not in cursor.tasks, has_ended=ended[str(task.id)])
-    ]
+    for task in sorted(store.find_all(connection, TaskRecord, changed), key=lambda task: task.id):
+        key = str(task.id)
+        events += _of_task(task, servers, is_new=key not in cursor.tasks, has_ended=ended[key])
+
     states = {key: server.state.value for key, server in servers.items()}
     for key, server in servers.items():
-        if (old := cursor.server_states.get(key, "building")) != states[key]:
-            events.append(Event(STATE_CHANGE, server.project, now_s, _traits(server) | {"old_state": old}))
+        old_state = cursor.server_states.get(key, "building")
+        if old_state != states[key]:
+            events.append(Event(STATE_CHANGE, server.project, now_s, _traits(server) | {"old_state": old_state}))
 
     image_events, image_marks = _image_changes(connection, image_projects, cursor.server_states)
     events += image_events
     states |= image_marks
 
     tasks = {key: has_ended for key, has_ended in ended.items() if int(key) > floor or not has_ended}
-    if (moved := AlarmCursorRecord(_ROW, floor, tasks, states)) != stored:
+    moved = AlarmCursorRecord(_ROW, floor, tasks, states)
+    if moved != stored:
         store.remove(connection, AlarmCursorRecord, _ROW)
         store.add(connection, moved)
     return sorted(events, key=lambda event: event.time_s)
 
 
 def watch_project(connection: Connection, project: str) -> None:
-    """Note the present states, for a project's first event alarm. The caller holds the evaluator's lock."""
-    if (cursor := store.find(connection, AlarmCursorRecord, _ROW)) is None:
-        store.add(connection, cursor := AlarmCursorRecord(_ROW))
+    """Note the present states of a project's servers and images in the cursor, so that only later changes are events.
+
+    Call it for a project's first event alarm, with the evaluator's lock.
+    """
+    cursor = store.find(connection, AlarmCursorRecord, _ROW)
+    if cursor is None:
+        cursor = AlarmCursorRecord(_ROW)
+        store.add(connection, cursor)
     states = {each.id: each.state.value for each in store.all_of(connection, ServerRecord, project=project)}
     _, image_marks = _image_changes(connection, [project], {})
     states |= image_marks
@@ -112,36 +121,44 @@ def _image_changes(
 
 
 def _task_states(connection: Connection, cursor: AlarmCursorRecord, since_s: float) -> tuple[int, dict[str, bool]]:
-    """The next floor, and whether each task of interest has ended."""
+    """Return the cursor's next `task_floor`, and by number whether each task of interest has ended.
+
+    Those are the tasks above the floor or listed in the cursor, if they are open or have ended since `since_s`.
+    """
     newest = connection.scalar(select(func.max(TASKS.c.id))) or 0
     has_ended = TASKS.c.state != TaskState.OPEN.value
     query = select(TASKS.c.id, has_ended).where(~has_ended | (TASKS.c.finished_s >= since_s))
     limit = LATE_TASKS_MAX + NEW_TASKS_MAX
-    above = connection.execute(query.where(TASKS.c.id > cursor.task_floor).order_by(TASKS.c.id).limit(limit)).all()
-    below = [int(key) for key in cursor.tasks if int(key) <= cursor.task_floor]
-    rows = [*above, *(connection.execute(query.where(TASKS.c.id.in_(below))) if below else ())]
-    floor = max(cursor.task_floor, (above[-1][0] if len(above) == limit else newest) - LATE_TASKS_MAX)
+    above_floor = query.where(TASKS.c.id > cursor.task_floor).order_by(TASKS.c.id).limit(limit)
+    rows = list(connection.execute(above_floor))
+    highest_seen = rows[-1][0] if len(rows) == limit else newest
+    floor = max(cursor.task_floor, highest_seen - LATE_TASKS_MAX)
+
+    below_floor = [int(key) for key in cursor.tasks if int(key) <= cursor.task_floor]
+    if below_floor:
+        rows += connection.execute(query.where(TASKS.c.id.in_(below_floor)))
     return floor, {str(number): bool(is_over) for number, is_over in rows}
 
 
 def _of_task(
     task: TaskRecord, servers: Mapping[str, ServerRecord], *, is_new: bool, has_ended: bool
 ) -> Iterator[Event]:
-    work = task.kind
-    if work == "power":
-        power = PowerData.of(task.data)
-        work = "shelve" if power.shelve or power.offload else power.action.value
-    elif work == "resize" and ResizeData.of(task.data).action == UNSHELVE:
-        work = "unshelve"
-    if not (operation := OPERATIONS.get(work)):
+    """Yield the event of a task's start if it is new, and that of its end or error if it has ended.
+
+    A task whose operation has no name in OPERATIONS has no events.
+    """
+    operation = _operation_of(task)
+    if not operation:
         return
-    subject, name = task.subject.removeprefix(queue_of("")), task.data.subject_name
+    subject = task.subject.removeprefix(queue_of(""))
+    name = task.data.subject_name
+    is_deleted = operation.endswith(".delete") and task.state is TaskState.DONE
     traits = {
         "resource_id": subject,
         "instance_id": subject if operation.startswith("compute.") else Uses.of(task.data).server,
         "name": name,
         "display_name": name,
-        "state": "deleted" if operation.endswith(".delete") and task.state is TaskState.DONE else "",
+        "state": "deleted" if is_deleted else "",
         "project_id": task.project,
         "tenant_id": task.project,
         "user_id": task.data.user,
@@ -157,8 +174,20 @@ def _of_task(
         yield Event(f"{operation}.{phase}", task.project, task.finished_s, traits)
 
 
+def _operation_of(task: TaskRecord) -> str | None:
+    """Return OpenStack's name for what the task does, such as `compute.instance.reboot`; None if events have none."""
+    kind = task.kind
+    if kind == "power":
+        power = PowerData.of(task.data)
+        kind = "shelve" if power.shelve or power.offload else power.action.value
+    elif kind == "resize" and ResizeData.of(task.data).action == UNSHELVE:
+        kind = "unshelve"
+    return OPERATIONS.get(kind)
+
+
 def _traits(server: ServerRecord) -> dict[str, Any]:
-    return {
+    """Return the traits that describe a server in its events."""
+    traits: dict[str, Any] = {
         "resource_id": server.id,
         "instance_id": server.id,
         "name": displayed(server),
@@ -169,5 +198,7 @@ def _traits(server: ServerRecord) -> dict[str, Any]:
         "memory_mb": server.memory_mib,
         "project_id": server.project,
         "tenant_id": server.project,
-        **({"server_group": server.metadata[GROUP_KEY]} if GROUP_KEY in server.metadata else {}),
     }
+    if GROUP_KEY in server.metadata:
+        traits["server_group"] = server.metadata[GROUP_KEY]
+    return traits

@@ -33,7 +33,7 @@ _FORM: Final = 'write it like {"=": {"FIELD": "VALUE"}}, or {"and": [...]} for s
 
 
 def compare(name: str, left: object, right: object) -> bool:
-    """Apply one of COMPARISONS. False if the values have no order."""
+    """Return the result of the comparison with this name, such as `gt`. It is False if the values have no order."""
     try:
         return bool(getattr(operator, name)(left, right))
     except TypeError:
@@ -43,9 +43,9 @@ def compare(name: str, left: object, right: object) -> bool:
 def parse_filter(
     text: str, fields: tuple[str, ...], convert: Callable[[str, Any], Any] = lambda _, value: value
 ) -> Filter:
-    """An empty filter matches everything. Raises RequestError.
+    """Compile a filter's JSON text into a test of items. An empty filter matches everything. Raises RequestError.
 
-    fields    `a.*` stands for all names that begin with `a.`
+    fields    those that it may use; `a.*` stands for all names that begin with `a.`
     convert   takes a field and a value of the filter, and gives the value as the items have it
     """
     if len(text) > CHARACTERS_MAX:
@@ -54,29 +54,51 @@ def parse_filter(
         tree = orjson.loads(text or "{}")
     except orjson.JSONDecodeError:
         raise RequestError(f"the query is not JSON; {_FORM}") from None
-    term_count = like_length = 0
+    if tree == {}:
+        return lambda _: True
+    return _Compiler(fields, convert).term(tree)
 
-    def term(node: object) -> Filter:
-        nonlocal term_count, like_length
-        if (term_count := term_count + 1) > TERMS_MAX:
+
+class _Compiler:
+    """Compiles the terms of one filter, and counts them against the limits."""
+
+    def __init__(self, fields: tuple[str, ...], convert: Callable[[str, Any], Any]) -> None:
+        self._fields = fields
+        self._convert = convert
+        self._term_count = 0
+        self._like_characters = 0
+
+    def term(self, node: object) -> Filter:
+        """Compile `not`, `and` or `or` with the terms below it, or one comparison. Raises RequestError."""
+        self._term_count += 1
+        if self._term_count > TERMS_MAX:
             raise RequestError(f"a query has at most {TERMS_MAX} terms; use `in` for a list of values")
         word, operand = _only_item(node)
         word = word.lower()
         if word == "not":
-            inner = term(operand)
+            inner = self.term(operand)
             return lambda item: not inner(item)
         if word in ("and", "or") and isinstance(operand, list) and operand:
-            parts, combine = [term(each) for each in operand], all if word == "and" else any
+            parts = [self.term(each) for each in operand]
+            combine = all if word == "and" else any
             return lambda item: combine(part(item) for part in parts)
-        field, value = _only_item(operand)
-        if field not in fields and f"{field.partition('.')[0]}.*" not in fields:
-            raise RequestError(f"a query can't use the field {short(field)!r}; there are {', '.join(fields)}")
-        value = [convert(field, each) for each in value] if isinstance(value, list) else convert(field, value)
-        if word == "like" and (like_length := like_length + len(str(value))) > LIKE_CHARACTERS_MAX:
-            raise RequestError(f"a query's patterns have at most {LIKE_CHARACTERS_MAX} characters; shorten them")
-        return _condition(_NAMES.get(word, word), field, value)
+        return self._comparison(word, operand)
 
-    return (lambda _: True) if tree == {} else term(tree)
+    def _comparison(self, word: str, operand: object) -> Filter:
+        """Compile `{word: {field: value}}`, if the field is allowed. Raises RequestError."""
+        field, value = _only_item(operand)
+        family = f"{field.partition('.')[0]}.*"
+        if field not in self._fields and family not in self._fields:
+            raise RequestError(f"a query can't use the field {short(field)!r}; there are {', '.join(self._fields)}")
+        if isinstance(value, list):
+            value = [self._convert(field, each) for each in value]
+        else:
+            value = self._convert(field, value)
+        if word == "like":
+            self._like_characters += len(str(value))
+            if self._like_characters > LIKE_CHARACTERS_MAX:
+                raise RequestError(f"a query's patterns have at most {LIKE_CHARACTERS_MAX} characters; shorten them")
+        return _condition(_NAMES.get(word, word), field, value)
 
 
 async def passing(test: Callable[[T], bool], items: Iterable[T]) -> list[T]:
@@ -93,12 +115,14 @@ async def passing(test: Callable[[T], bool], items: Iterable[T]) -> list[T]:
 
 
 def _only_item(node: object) -> tuple[str, Any]:
+    """Return the key and the value of a JSON object with exactly one key. Raises RequestError for anything else."""
     if not isinstance(node, dict) or len(node) != 1:
         raise RequestError(f"the query is malformed; {_FORM}")
     return next(iter(node.items()))
 
 
 def _condition(word: str, field: str, value: Any) -> Filter:
+    """Return the test of an item's field against a value, by `in`, `like` or one of COMPARISONS. Raises RequestError."""
     if word == "in" and isinstance(value, list):
         return lambda item: item.get(field) in value
     if word == "like" and isinstance(value, str):

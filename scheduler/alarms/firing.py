@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import structlog
 
@@ -33,28 +33,43 @@ log = structlog.get_logger("scheduler.alarms")
 
 WAITING_MAX: Final = 50
 """The messages of one alarm for one receiver."""
-WAITING: Final = "waiting to be sent"
+
 Signal = Callable[[TransactionContext, str, str, Mapping[str, Any]], str]
 """Signals a resource of a project's stack with a body, and returns what came of it. Raises SchedulerError."""
 
 
+class _Result(NamedTuple):
+    """What came of one action: the text for the history, and whether a message must go into the outbox."""
+
+    text: str
+    needs_message: bool = False
+
+
 @dataclass(frozen=True)
 class Firing:
-    """`signal_url` finds its resource by a signal URL, and `signal_group` by its id."""
+    """Fires alarms. It signals stacks with `signal_url`, which takes a signal URL, and `signal_group`, which takes an id."""
 
     secrets: PoolSecrets
     signal_url: Signal
     signal_group: Signal
 
     def urls(self, alarm: AlarmRecord, state: str) -> list[str]:
-        """The actions for a decision. A state that merely lasts sends no further mail."""
+        """Return the URLs of the actions to run when the alarm fires with this state. A repeat sends no further mail."""
         urls = open_actions(self.secrets, alarm)[ACTION_LISTS[state]]
-        return [url for url in urls if _is_news(alarm, state) or kind_of(url) is not ActionKind.MAIL]
+        if _is_news(alarm, state):
+            return list(urls)
+        return [url for url in urls if kind_of(url) is not ActionKind.MAIL]
 
     def fire(self, transaction: TransactionContext, alarm: AlarmRecord, decision: Decision) -> AlarmRecord:
-        """The caller has locked the alarm. Returns it with its new state."""
+        """Store the decided state, run or queue its actions, and add an entry to the history.
+
+        The caller has locked the alarm. Returns it with its new state.
+        """
         assert decision.state is not None
-        connection, state, now_s = transaction.connection, decision.state, transaction.now_s
+        connection = transaction.connection
+        now_s = transaction.now_s
+        state = decision.state
+        is_news = _is_news(alarm, state)
         body = {
             "alarm_name": displayed(alarm),
             "alarm_id": alarm.id,
@@ -65,39 +80,47 @@ class Firing:
             "reason_data": decision.data,
         }
         urls = self.urls(alarm, state)
-        results = [(without_secret(url), self._act(transaction, alarm, url, body)) for url in urls]
+        results = [self._act(transaction, alarm, url, body) for url in urls]
+
         detail = {"state": state, "transition_reason": decision.reason, "reason_data": decision.data}
-        number = add_entry(transaction, alarm, TRANSITION if _is_news(alarm, state) else REPEAT, detail, results)
+        shown = [(without_secret(url), result.text) for url, result in zip(urls, results, strict=True)]
+        number = add_entry(transaction, alarm, TRANSITION if is_news else REPEAT, detail, shown)
         for index, url in enumerate(urls):
-            if results[index][1] == WAITING:
+            if results[index].needs_message:
                 message = AlarmMessageRecord(transaction.new_id(), alarm.id, receiver_of(url), number, index, body)
                 store.add(connection, message)
-        since_s = now_s if _is_news(alarm, state) else alarm.state_s
+
+        since_s = now_s if is_news else alarm.state_s
         store.change(
             connection, AlarmRecord, alarm.id, state=state, reason=decision.reason, state_s=since_s, acted_s=now_s
         )
         return replace(alarm, state=state, state_s=since_s)
 
-    def _act(self, transaction: TransactionContext, alarm: AlarmRecord, url: str, body: Mapping[str, Any]) -> str:
-        kind, connection = kind_of(url), transaction.connection
+    def _act(self, transaction: TransactionContext, alarm: AlarmRecord, url: str, body: Mapping[str, Any]) -> _Result:
+        """Run one action: log it, or signal a stack. For a mail or a webhook, only decide whether the outbox has room."""
+        kind = kind_of(url)
+        connection = transaction.connection
         if kind is ActionKind.LOG:
             log.info(
                 "an alarm acts", alarm=alarm.name, project=alarm.project, state=body["current"], reason=body["reason"]
             )
-            return "logged"
+            return _Result("logged")
         if kind in (ActionKind.MAIL, ActionKind.WEBHOOK):
             waiting = store.count_of(connection, AlarmMessageRecord, alarm_id=alarm.id, receiver=receiver_of(url))
-            has_room = waiting < (WAITING_MAX if _is_news(alarm, body["current"]) else 1)
-            return WAITING if has_room else "not sent: earlier messages still wait"
+            waiting_max = WAITING_MAX if _is_news(alarm, body["current"]) else 1
+            if waiting >= waiting_max:
+                return _Result("not sent: earlier messages still wait")
+            return _Result("waiting to be sent", needs_message=True)
         transaction = replace(transaction, secrets=self.secrets)
         try:
             with connection.begin_nested():
                 if kind is ActionKind.SIGNAL:
-                    return self.signal_url(transaction, alarm.project, url, body)
-                return self.signal_group(transaction, alarm.project, alarm.rule.autoscaling_group_id, body)
+                    return _Result(self.signal_url(transaction, alarm.project, url, body))
+                return _Result(self.signal_group(transaction, alarm.project, alarm.rule.autoscaling_group_id, body))
         except SchedulerError as error:
-            return f"refused: {error}"
+            return _Result(f"refused: {error}")
 
 
 def _is_news(alarm: AlarmRecord, state: str) -> bool:
+    """Return whether firing with this state is a transition rather than a repeat. Every event counts as a transition."""
     return state != alarm.state or alarm.type == EVENT

@@ -34,27 +34,38 @@ def add_entry(
     detail: Mapping[str, Any],
     results: Sequence[tuple[str, str]] = (),
 ) -> int:
-    """Returns the entry's number."""
-    connection, is_repeat = transaction.connection, kind == REPEAT
+    """Add an entry to the alarm's history, remove those that it pushes out, and return its number."""
+    connection = transaction.connection
     rows = stored_rows(connection, _NEWEST_FIRST, {"alarm_id": alarm.id})
     number = int(rows[0][1]) + 1 if rows else 1
     entry = AlarmHistoryRecord(
         transaction.new_id(), alarm.id, number, transaction.now_s, kind, transaction.user, detail, tuple(results)
     )
-    alike = [row[0] for row in rows if (row[2] == REPEAT) == is_repeat]
-    last = store.find_all(connection, AlarmHistoryRecord, [row[0] for row in rows[:2]]) if is_repeat else []
-    is_third = [(each.type, each.results) for each in last] == [(REPEAT, entry.results)] * 2
-    for surplus in alike[:1] if is_third else alike[(REPEATS_MAX if is_repeat else ENTRIES_MAX) - 1 :]:
-        store.remove(connection, AlarmHistoryRecord, surplus)
+    for entry_id in _pushed_out(connection, rows, entry):
+        store.remove(connection, AlarmHistoryRecord, entry_id)
     store.add(connection, entry)
     return number
 
 
+def _pushed_out(connection: Connection, rows: Sequence[Sequence[Any]], new: AlarmHistoryRecord) -> list[str]:
+    """Return the ids of the entries that must go when `new` is added. `rows` has id, number and type, newest first."""
+    if new.type != REPEAT:
+        others = [entry_id for entry_id, _, kind in rows if kind != REPEAT]
+        return others[ENTRIES_MAX - 1 :]
+    repeats = [entry_id for entry_id, _, kind in rows if kind == REPEAT]
+    last_two = store.find_all(connection, AlarmHistoryRecord, [entry_id for entry_id, _, _ in rows[:2]])
+    same = [entry for entry in last_two if entry.type == REPEAT and entry.results == new.results]
+    if len(same) == 2:
+        return repeats[:1]  # the new entry ends this run of equal repeats instead
+    return repeats[REPEATS_MAX - 1 :]
+
+
 def set_result(connection: Connection, message: AlarmMessageRecord, result: str) -> None:
-    """Say what came of a message, if its entry is still there."""
+    """Write what came of a message into its entry of the history, if that is still there."""
     for entry in store.all_of(connection, AlarmHistoryRecord, alarm_id=message.alarm_id, number=message.entry_number):
         results = list(entry.results)
-        results[message.result_index] = (results[message.result_index][0], result)
+        action, _ = results[message.result_index]
+        results[message.result_index] = (action, result)
         store.change(connection, AlarmHistoryRecord, entry.id, results=results)
 
 

@@ -38,20 +38,27 @@ GAUGES: Final = tuple(name for name, meter in METERS.items() if not meter.is_cou
 
 
 def slot_s(window_s: int) -> int:
-    """The resolution at which the controller has a window of this length."""
+    """Return the seconds that one sample covers, when the controller looks back over a window of this length."""
     return 30 if window_s <= 3600 else 300
 
 
 def periods_for(window_s: int) -> dict[str, int]:
-    """The fields of a rule whose condition must hold for so long."""
-    granularity = max(slot_s(window_s), 30 if window_s % 60 else 60)
-    count, rest = divmod(window_s, granularity)
-    return {"granularity": window_s if rest else granularity, "evaluation_periods": 1 if rest else count}
+    """Return `granularity` and `evaluation_periods` for a rule whose condition must hold for so long.
+
+    Periods are a minute if that fits the window and its slots. A window that can't be divided evenly is one period.
+    """
+    preferred_s = 60 if window_s % 60 == 0 else 30
+    granularity = max(slot_s(window_s), preferred_s)
+    if window_s % granularity:
+        return {"granularity": window_s, "evaluation_periods": 1}
+    return {"granularity": granularity, "evaluation_periods": window_s // granularity}
 
 
 def group_query(group: str) -> str:
+    """Return the filter, as JSON text, that selects the servers whose `server_group` is this one."""
     return json.dumps({"=": {"server_group": group}}, ensure_ascii=False)
 
 
 def number_text(value: float) -> str:
+    """Return a value as messages show it: with four significant digits, or from 1000 on as a whole number."""
     return f"{value:.0f}" if abs(value) >= 1000 else f"{value:.4g}"

@@ -32,20 +32,32 @@ class _ProjectServers:
     def __init__(self, by_id: Mapping[str, ServerRecord], previous: _ProjectServers | None = None) -> None:
         self._by_id = by_id
         self._selections: dict[str, set[str]] = {}
-        self._earlier: Mapping[str, set[str]] = previous._selections if previous else {}
+        """By query: the ids of the servers that it selects."""
+        self._earlier_selections: Mapping[str, set[str]] = previous._selections if previous else {}
         before = previous._by_id if previous else {}
         self._changed = {key for key in before.keys() | by_id.keys() if before.get(key) is not by_id.get(key)}
         self._resource = cache(lambda key: as_resource(by_id[key]))
 
     async def watched_by(self, rule: AlarmRule) -> list[ServerRecord]:
+        """Return the running servers that the rule names or that its query selects, ordered by id."""
         if rule.resource_id:
-            return [self._by_id[rule.resource_id]] if rule.resource_id in self._by_id else []
+            server = self._by_id.get(rule.resource_id)
+            return [] if server is None else [server]
         if rule.query not in self._selections:
-            wanted, earlier = parse_filter(rule.query, FIELDS), self._earlier.get(rule.query)
-            candidates = self._by_id.keys() if earlier is None else self._changed & self._by_id.keys()
-            found = set(await passing(lambda key: wanted(self._resource(key)), candidates))
-            self._selections[rule.query] = found | ((earlier or set()) - self._changed)
+            self._selections[rule.query] = await self._select(rule.query)
         return [self._by_id[key] for key in sorted(self._selections[rule.query])]
+
+    async def _select(self, query: str) -> set[str]:
+        """Return the ids of the servers that match. For unchanged servers the previous round's answer is reused."""
+        wanted = parse_filter(query, FIELDS)
+        earlier = self._earlier_selections.get(query)
+        if earlier is None:
+            candidates = set(self._by_id)
+            kept = set[str]()
+        else:
+            candidates = self._changed & self._by_id.keys()
+            kept = earlier - self._changed
+        return kept.union(await passing(lambda key: wanted(self._resource(key)), candidates))
 
 
 class Observer:
@@ -67,19 +79,24 @@ class Observer:
         }
 
     async def decide(self, alarm: AlarmRecord) -> Decision:
+        """Return the decision for a threshold or member-health alarm, from present measurements. Nothing is written."""
         if alarm.type == MEMBER_HEALTH:
             fabric = self._fabric
             return await self._controller.tools.database.look_up(lambda each: self._of_members(each, alarm, fabric))
-        servers = await self._projects[alarm.project].watched_by(alarm.rule) if alarm.project in self._projects else []
-        return decide_threshold(alarm.rule, [self._read(alarm.rule, each) for each in servers], alarm.state)
+        project = self._projects.get(alarm.project)
+        servers = [] if project is None else await project.watched_by(alarm.rule)
+        readings = [self._read(alarm.rule, server) for server in servers]
+        return decide_threshold(alarm.rule, readings, alarm.state)
 
     def _read(self, rule: AlarmRule, server: ServerRecord) -> Reading:
+        """Return a server's values for the rule. They are computed once a round for all rules that need the same."""
         key = (server.id, rule.metric, rule.aggregation_method, rule.granularity, rule.evaluation_periods)
         if key not in self._readings:
             self._readings[key] = self._read_anew(rule, server)
         return self._readings[key]
 
     def _read_anew(self, rule: AlarmRule, server: ServerRecord) -> Reading:
+        """Compute a server's values from the monitor's samples. Without a fresh sample, the newest period is a gap."""
         histories = self._controller.monitor.servers
         periods = histories.recent(server, METERS[rule.metric].field, rule.granularity, rule.evaluation_periods)
         is_fresh = histories.of_server(server)[0] is not None
@@ -87,9 +104,11 @@ class Observer:
 
     @cached_property
     def _fabric(self) -> FabricStatus:
+        """What the hosts last reported about networks and load balancers. It is gathered once a round."""
         return fabric_status(self._controller.tools.pools)
 
     def _of_members(self, connection: Connection, alarm: AlarmRecord, fabric: FabricStatus) -> Decision:
+        """Decide a member-health alarm from what the hosts report of its pool. Another project's pool counts as missing."""
         pool = store.find(connection, MemberPoolRecord, alarm.rule.pool_id)
         if pool is None or not store.count_of(connection, BalancerRecord, id=pool.balancer_id, project=alarm.project):
             return Decision(NO_DATA, "The project has no such pool")

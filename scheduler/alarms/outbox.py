@@ -40,7 +40,8 @@ MAILS_PER_HOUR_MAX: Final = 100
 """For one project. Each controller counts in its memory."""
 Send = Callable[[str, str, AlarmMessageRecord], Awaitable[str]]
 """Takes a project, a URL and the message. Returns why the receiver has not confirmed it, or an empty string."""
-_MESSAGES, _ALARMS = store.TABLES[AlarmMessageRecord], store.TABLES[AlarmRecord]
+_MESSAGES: Final = store.TABLES[AlarmMessageRecord]
+_ALARMS: Final = store.TABLES[AlarmRecord]
 _WAITING: Final = (
     select(_ALARMS.c.project, *_MESSAGES.c["id", "alarm_id", "receiver", "due_s"])
     .join_from(_MESSAGES, _ALARMS, _MESSAGES.c.alarm_id == _ALARMS.c.id)
@@ -49,6 +50,8 @@ _WAITING: Final = (
 
 
 class Outbox:
+    """The periodic job that sends alarms' messages, with a few sending tasks for each project."""
+
     def __init__(self, controller: Controller, secrets: PoolSecrets, send: Send) -> None:
         self._controller = controller
         self._now_s = controller.tools.now_s
@@ -62,9 +65,11 @@ class Outbox:
         self._mailed_s: defaultdict[str, deque[float]] = defaultdict(lambda: deque(maxlen=MAILS_PER_HOUR_MAX))
 
     def wake(self) -> None:
+        """Start the next round now, because a message may be due."""
         self._woken.set()
 
     async def run(self) -> None:
+        """Send the messages that are due, every ROUND_S and whenever woken, until cancelled."""
         async with trio.open_nursery() as nursery:
             start = partial(self._start_senders, nursery)
             await self._controller.tools.jobs.repeat("alarm-messages", start, ROUND_S, wake=self._until_woken)
@@ -80,21 +85,30 @@ class Outbox:
         self._raise_failure()
 
     async def _start_senders(self, nursery: trio.Nursery) -> None:
-        """One round. It does not wait for the senders, so it raises the error of an earlier one."""
+        """Read which messages are due, and start sending tasks for their projects, which take turns.
+
+        It does not wait for these tasks, so it raises the error of an earlier one.
+        """
         self._queues = await self._controller.read(self._due)
-        for project in list(self._queues) * SENDERS_PER_PROJECT:
-            if self._sender_counts[project] < SENDERS_PER_PROJECT:
-                self._sender_counts[project] += 1
-                nursery.start_soon(self._drain, project)
+        for _ in range(SENDERS_PER_PROJECT):
+            for project in self._queues:
+                if self._sender_counts[project] < SENDERS_PER_PROJECT:
+                    self._sender_counts[project] += 1
+                    nursery.start_soon(self._drain, project)
         self._raise_failure()
 
     def _raise_failure(self) -> None:
-        failure, self._failure = self._failure, None
+        """Raise the error that a sending task has left, if there is one, and forget it."""
+        failure = self._failure
+        self._failure = None
         if failure is not None:
             raise failure
 
     def _due(self, connection: Connection) -> dict[str, Iterator[str]]:
-        """By project: the ids of the messages whose turn it is, first attempts first."""
+        """Return by project the ids of the messages to send now, first attempts first.
+
+        Of an alarm's messages to one receiver, only the oldest can be due.
+        """
         oldest = {(row.alarm_id, row.receiver): row for row in connection.execute(_WAITING)}
         due = defaultdict[str, list[str]](list)
         for row in sorted(oldest.values(), key=lambda row: row.due_s):
@@ -103,13 +117,18 @@ class Outbox:
         return {project: iter(ids) for project, ids in due.items()}
 
     def _is_due(self, due_s: float) -> bool:
-        """A time beyond the longest pause is from a clock that was wrong."""
-        return not 0 < due_s - self._now_s() <= 2 * PAUSES_S[-1]
+        """Return whether that time has come. One far beyond the longest pause counts too: its clock was wrong."""
+        wait_s = due_s - self._now_s()
+        return wait_s <= 0 or wait_s > 2 * PAUSES_S[-1]
 
     async def _drain(self, project: str) -> None:
+        """Send a project's due messages one by one. An error ends that, and is kept for `_raise_failure`."""
         has_tried = False
         try:
-            while project in self._queues and (message_id := next(self._queues[project], None)):
+            while project in self._queues:  # each round replaces the queues
+                message_id = next(self._queues[project], None)
+                if not message_id:
+                    break
                 has_tried = True
                 async with self._senders:
                     await self._attempt(project, message_id)
@@ -120,15 +139,21 @@ class Outbox:
             self.wake()  # a receiver's next message may be due now
 
     async def _attempt(self, project: str, message_id: str) -> None:
-        if claimed := await self._controller.read(partial(self._claim, message_id)):
-            url, message = claimed
-            problem = f"the receiver did not answer within {SEND_S_MAX:.0f} seconds"
-            with trio.move_on_after(SEND_S_MAX):
-                problem = await self._send(project, url, message)
-            await self._controller.read(partial(self._settle, message, problem))
+        """Claim a message, send it once within SEND_S_MAX, and record the result. Do nothing if it can't be claimed."""
+        claimed = await self._controller.read(partial(self._claim, message_id))
+        if claimed is None:
+            return
+        url, message = claimed
+        problem = f"the receiver did not answer within {SEND_S_MAX:.0f} seconds"
+        with trio.move_on_after(SEND_S_MAX):
+            problem = await self._send(project, url, message)
+        await self._controller.read(partial(self._settle, message, problem))
 
     def _claim(self, message_id: str, connection: Connection) -> tuple[str, AlarmMessageRecord] | None:
-        """The URL, and the message as it was before this attempt."""
+        """Count an attempt and postpone the message, so that nobody else sends it. Return its URL, and it as it was before.
+
+        Returns None if it is gone, not due or taken. A message that may no longer be sent is removed, and gives None too.
+        """
         message = store.find(connection, AlarmMessageRecord, message_id)
         if message is None or not self._is_due(message.due_s):
             return None
@@ -146,9 +171,13 @@ class Outbox:
         return url, message
 
     def _admit(self, alarm: AlarmRecord, message: AlarmMessageRecord) -> str:
-        """The message's URL. Raises SchedulerError."""
+        """Check that the message may still be sent, and return its URL. Raises SchedulerError.
+
+        A mail's first attempt counts against the project's hourly limit.
+        """
         urls = chain.from_iterable(open_actions(self._secrets, alarm).values())
-        if not (url := next((each for each in urls if receiver_of(each) == message.receiver), "")):
+        url = next((each for each in urls if receiver_of(each) == message.receiver), "")
+        if not url:
             raise RequestError("the action was removed")
         if message.attempts > len(PAUSES_S):
             raise RequestError("the controller stopped during the last attempt")
@@ -161,6 +190,10 @@ class Outbox:
         return url
 
     def _settle(self, message: AlarmMessageRecord, problem: str, connection: Connection) -> None:
+        """Write an attempt's result into the history. Schedule the next attempt, or else remove the message.
+
+        `problem` is empty if the receiver has confirmed the message. Only a failure with attempts left is tried again.
+        """
         store.find(connection, AlarmRecord, message.alarm_id, lock=True)
         if problem and message.attempts < len(PAUSES_S):
             store.change(connection, AlarmMessageRecord, message.id, due_s=self._now_s() + PAUSES_S[message.attempts])

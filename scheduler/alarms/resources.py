@@ -15,6 +15,7 @@ FIELDS: Final = (
 
 
 def as_resource(server: ServerRecord) -> dict[str, Any]:
+    """Return the server's fields under Gnocchi's names, with `metadata.KEY` for each key of its metadata."""
     return {
         "server_group": server.metadata.get(GROUP_KEY),
         "id": server.id,

@@ -37,15 +37,18 @@ _Table = Mapping[str, tuple[_Check, Any]]
 
 
 class BadSetting(RequestError):
-    """The caller's: the setting that `path` leads to can't work."""
+    """The caller gave a setting that can't work. `path` has the keys and indexes that lead to it."""
 
     def __init__(self, problem: str, *path: str | int) -> None:
-        super().__init__(f"{'.'.join(str(each) for each in path if each != 'rule') or 'rule'}: {problem}")
-        self.problem, self.path = problem, path
+        place = ".".join(str(each) for each in path if each != "rule")
+        super().__init__(f"{place or 'rule'}: {problem}")
+        self.problem = problem
+        self.path = path
 
 
 @contextmanager
 def _at(key: str | int) -> Iterator[None]:
+    """Turn a RequestError in the block into a BadSetting whose path begins with this key."""
     try:
         yield
     except BadSetting as error:
@@ -55,8 +58,10 @@ def _at(key: str | int) -> Iterator[None]:
 
 
 def _text(characters_max: int = 255, parse: Callable[[str], object] = str) -> _Check:
+    """Return a check for printable text of limited length. `parse` may refuse it too; its result is not used."""
+
     def check(value: object) -> str:
-        if not isinstance(value, str) or len(value) > characters_max or not "".join(value.split()).isprintable():
+        if not isinstance(value, str) or len(value) > characters_max or not _is_printable(value):
             raise RequestError(f"write printable text of at most {characters_max} characters")
         parse(value)
         return value
@@ -64,7 +69,14 @@ def _text(characters_max: int = 255, parse: Callable[[str], object] = str) -> _C
     return check
 
 
+def _is_printable(text: str) -> bool:
+    """Return whether all characters are printable or white space."""
+    return "".join(text.split()).isprintable()
+
+
 def _choice(choices: Collection[str]) -> _Check:
+    """Return a check that accepts only these texts."""
+
     def check(value: object) -> str:
         if not isinstance(value, str) or value not in choices:
             raise RequestError(f"{short(str(value))!r} is not supported; use one of {', '.join(choices)}")
@@ -74,19 +86,26 @@ def _choice(choices: Collection[str]) -> _Check:
 
 
 def _flag(value: object) -> bool:
-    return bool(_choice(("true", "false"))(str(value).lower()) == "true")
+    """Return the truth value of a boolean, or of `true` or `false` in any case. Raises RequestError."""
+    word = _choice(("true", "false"))(str(value).lower())
+    return bool(word == "true")
 
 
 def _number(value: object) -> float:
+    """Return a finite number, given as such or as text. Raises RequestError."""
     with suppress(ValueError):
-        if math.isfinite(number := float(str(value))):
+        number = float(str(value))
+        if math.isfinite(number):
             return number
     raise RequestError(f"{short(str(value))!r} is not a number")
 
 
 def _whole(maximum: int) -> _Check:
+    """Return a check for a whole number from 1 to `maximum`."""
+
     def check(value: object) -> int:
-        if not (number := _number(value)).is_integer() or not 1 <= number <= maximum:
+        number = _number(value)
+        if not number.is_integer() or not 1 <= number <= maximum:
             raise RequestError(f"write a whole number from 1 to {maximum}")
         return int(number)
 
@@ -94,39 +113,50 @@ def _whole(maximum: int) -> _Check:
 
 
 def _list(check_item: _Check) -> _Check:
+    """Return a check for a list of at most ITEMS_MAX items. It checks each, and drops duplicates."""
+
     def check(value: object) -> list[Any]:
         if not isinstance(value, list | tuple) or len(value) > ITEMS_MAX:
             raise RequestError(f"write a list of at most {ITEMS_MAX} items")
         items = []
         for index, each in enumerate(value):
             with _at(index):
-                if (item := check_item(each)) not in items:
-                    items.append(item)
+                item = check_item(each)
+            if item not in items:
+                items.append(item)
         return items
 
     return check
 
 
 def _fields(table: _Table, given: object) -> dict[str, Any]:
+    """Check a map against a table, and return a value for each of the table's keys. Raises RequestError.
+
+    A key that is missing, null or an empty text gets its default. An unknown key is refused, unless it is null.
+    """
     if not isinstance(given, Mapping):
         raise RequestError(f"write a map with the keys {', '.join(table)}")
-    if unknown := [key for key, value in given.items() if key not in table and value is not None]:
-        raise BadSetting(f"this key is not supported; there are {', '.join(table)}", short(str(unknown[0])))
+    for key, value in given.items():
+        if key not in table and value is not None:
+            raise BadSetting(f"this key is not supported; there are {', '.join(table)}", short(str(key)))
     found = {}
     for key, (check, default) in table.items():
+        value = default if given.get(key) in (None, "") else given[key]
         with _at(key):
-            if (value := default if given.get(key) in (None, "") else given[key]) is None:
+            if value is None:
                 raise RequestError("this is required")
             found[key] = check(value)
     return found
 
 
 def _known_events(pattern: str) -> None:
+    """Raise RequestError unless the pattern matches some type of event."""
     if not any(event_types.covers(pattern, each) for each in event_types.EVENT_TYPES):
         raise RequestError(f"no event matches {short(pattern)!r}; write one like compute.instance.update or *.error")
 
 
 def _condition(given: object) -> dict[str, Any]:
+    """Check one condition of an event rule, and that its value is of its type. Return it with its defaults."""
     condition = _fields(_CONDITION, given)
     try:
         event_types.VALUE_TYPES[condition["type"]](condition["value"])
@@ -135,11 +165,18 @@ def _condition(given: object) -> dict[str, Any]:
     return condition
 
 
+def _text_or_number(value: object) -> str:
+    """Return printable text as it is, and a number as text. Raises RequestError."""
+    if isinstance(value, int | float):
+        value = str(value)
+    return str(_text()(value))
+
+
 _CONDITION: Final[_Table] = {
     "field": (_choice(event_types.FIELDS), None),
     "op": (_choice(COMPARISONS), "eq"),
     "type": (_choice(event_types.VALUE_TYPES), "string"),
-    "value": (lambda value: _text()(str(value) if isinstance(value, int | float) else value), None),
+    "value": (_text_or_number, None),
 }
 _TIME_CONSTRAINT: Final[_Table] = {
     "name": (_text(), None),
@@ -179,17 +216,22 @@ SETTINGS: Final[_Table] = {
 
 
 def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Every setting, as a JSON value of its type. `scheduler.alarms.actions` checks where actions lead. BadSetting."""
+    """Check an alarm's settings, and return all of them, with defaults, as JSON values of their types.
+
+    `scheduler.alarms.actions` checks where actions lead. Raises BadSetting.
+    """
     settings = _fields(SETTINGS, given)
     with _at("rule"):
-        rule = settings["rule"] = _fields(RULES[settings["type"]], settings["rule"])
+        rule = _fields(RULES[settings["type"]], settings["rule"])
         if "metric" in rule:
             _check_method(rule["metric"], rule["aggregation_method"])
             _check_periods(rule["granularity"], rule["evaluation_periods"])
+    settings["rule"] = rule
     return settings
 
 
 def _check_method(metric: str, method: str) -> None:
+    """Raise BadSetting if a counter lacks a `rate:` method, or a gauge has one."""
     if METERS[metric].is_counter and not method.startswith(RATE):
         gauge = "cpu_util" if metric == "cpu" else f"{metric}.rate"
         raise BadSetting(f"{metric} only grows; use {RATE}{method}, or the metric {gauge}", "aggregation_method")
@@ -198,6 +240,7 @@ def _check_method(metric: str, method: str) -> None:
 
 
 def _check_periods(granularity_s: int, count: int) -> None:
+    """Raise BadSetting if the periods are longer than a day together, or a period is no whole number of slots."""
     if granularity_s * count > WINDOW_S_MAX:
         raise BadSetting("the periods together must not be longer than a day", "evaluation_periods")
     if granularity_s % slot_s(granularity_s * count):
@@ -205,6 +248,8 @@ def _check_periods(granularity_s: int, count: int) -> None:
 
 
 def settings_of(alarm: AlarmRecord, actions: Mapping[str, Collection[str]]) -> dict[str, Any]:
-    """What `checked_settings` gave for this alarm."""
-    found = {key: list(actions[key]) if key in actions else getattr(alarm, key) for key in SETTINGS}
-    return found | {"rule": dict(alarm.rule), "time_constraints": [dict(each) for each in alarm.time_constraints]}
+    """Return a stored alarm's settings as `checked_settings` gave them. `actions` has its URLs by setting."""
+    settings = {key: list(actions[key]) if key in actions else getattr(alarm, key) for key in SETTINGS}
+    settings["rule"] = dict(alarm.rule)
+    settings["time_constraints"] = [dict(each) for each in alarm.time_constraints]
+    return settings

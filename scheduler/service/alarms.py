@@ -79,8 +79,11 @@ async def run_alarms(controller: Controller, cloud: CloudService, secrets: PoolS
 @handles(CreateAlarm)
 @repeatable(AlarmRecord)
 async def create_alarm(request: CreateAlarm, context: Context) -> AlarmRecord:
+    """Check the settings, and store a new alarm with the first entry of its history."""
+
     def create(transaction: TransactionContext) -> AlarmRecord:
-        alarm_id, now_s = request.id or transaction.new_id(), transaction.now_s
+        alarm_id = request.id or transaction.new_id()
+        now_s = transaction.now_s
         settings = _admitted(context, transaction.connection, request, {})
         _begin_watching(transaction.connection, request.project, alarm_id, settings)
         alarm = AlarmRecord(
@@ -103,8 +106,11 @@ async def create_alarm(request: CreateAlarm, context: Context) -> AlarmRecord:
 
 @handles(UpdateAlarm)
 async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
+    """Change an alarm's settings, name or state, and note that in its history. No action runs."""
+
     def update(transaction: TransactionContext) -> AlarmRecord:
-        connection, now_s = transaction.connection, transaction.now_s
+        connection = transaction.connection
+        now_s = transaction.now_s
         store.lock_name(connection, LOCK)  # before the alarm, as the evaluator does
         alarm = references.owned(connection, AlarmRecord, request.name, request.project, lock=True)
         old = settings_of(alarm, actions.open_actions(context.secrets, alarm))
@@ -119,8 +125,9 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
         if request.new_name not in ("", displayed(alarm)):
             changed["name"] = request.new_name
             columns |= _new_names(connection, alarm, request)
+        if "rule" in changed:
+            changed["previous_rule"] = old["rule"]
         if changed:
-            changed |= {"previous_rule": old["rule"]} if "rule" in changed else {}
             store.change(connection, AlarmRecord, alarm.id, **columns, updated_s=now_s)
             history.add_entry(transaction, alarm, RULE_CHANGE, _without_secrets(changed))
         if request.state not in ("", alarm.state):
@@ -133,7 +140,11 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
 
 
 def _admitted(context: Context, connection: Connection, request: CreateAlarm | UpdateAlarm, old: Settings) -> Settings:
-    """The settings after the request. What it leaves alone may name a deleted server, or a URL that was once allowed."""
+    """Merge the request's settings into `old`, check them, and return all of them. Raises SchedulerError.
+
+    A server's name in the rule becomes its id. What the request leaves alone may name a deleted server, or a URL that
+    was once allowed.
+    """
     if request.state not in ("", *ACTION_LISTS):
         raise RequestError(f"there is no state {short(request.state)!r}; use one of {', '.join(ACTION_LISTS)}")
     given = dict(request.settings)
@@ -142,10 +153,11 @@ def _admitted(context: Context, connection: Connection, request: CreateAlarm | U
             given[key] = actions.with_signal_secrets(given[key], old.get(key, ()))
     settings = checked_settings({**old, **given})
     rule = settings["rule"]
-    is_new_event = settings["type"] == EVENT and needs_format_5(rule["event_type"])
-    if is_new_event and not context.tools.has_format_5():
+    watches_only_images = settings["type"] == EVENT and needs_format_5(rule["event_type"])
+    if watches_only_images and not context.tools.has_format_5():
         raise RequestError("images can be watched once an operator has run `ringstead upgrade finish`")
-    if rule.get("resource_id") not in (None, old.get("rule", {}).get("resource_id")):
+    old_server = old.get("rule", {}).get("resource_id")
+    if rule.get("resource_id") not in (None, old_server):
         rule["resource_id"] = references.mentioned(connection, ServerRecord, rule["resource_id"], request.project).id
     for key in ACTION_LISTS.values():
         for url in settings[key]:
@@ -157,24 +169,33 @@ def _admitted(context: Context, connection: Connection, request: CreateAlarm | U
 
 
 def _begin_watching(connection: Connection, project: str, alarm_id: str, settings: Settings) -> None:
-    if settings["type"] == EVENT and settings["enabled"]:
-        store.lock_name(connection, LOCK)
-        count = partial(store.count_of, connection, AlarmRecord, project=project, type=EVENT, enabled=True)
-        if count() - count(id=alarm_id) >= FIRINGS_MAX:  # they all fire in one transaction
-            raise RequestError(f"a project has at most {FIRINGS_MAX} enabled event alarms; let one watch many servers")
-        if not count():
-            events.watch_project(connection, project)
+    """Prepare for an enabled event alarm: check the project's limit, and for its first one note the present states.
+
+    Does nothing for other alarms. Raises RequestError.
+    """
+    if settings["type"] != EVENT or not settings["enabled"]:
+        return
+    store.lock_name(connection, LOCK)
+    count = partial(store.count_of, connection, AlarmRecord, project=project, type=EVENT, enabled=True)
+    enabled_count = count()
+    other_count = enabled_count - count(id=alarm_id)
+    if other_count >= FIRINGS_MAX:  # they all fire in one transaction
+        raise RequestError(f"a project has at most {FIRINGS_MAX} enabled event alarms; let one watch many servers")
+    if not enabled_count:
+        events.watch_project(connection, project)
 
 
 def _columns(context: Context, alarm_id: str, settings: Settings) -> dict[str, Any]:
-    return {key: value for key, value in settings.items() if key not in ACTION_LISTS.values()} | {
-        "rule": AlarmRule.of(settings["rule"]),
-        "time_constraints": tuple(settings["time_constraints"]),
-        "sealed_actions": actions.seal_actions(context.secrets, alarm_id, settings),
-    }
+    """Return the fields of an alarm's record for these settings, with the actions sealed."""
+    columns = {key: value for key, value in settings.items() if key not in ACTION_LISTS.values()}
+    columns["rule"] = AlarmRule.of(settings["rule"])
+    columns["time_constraints"] = tuple(settings["time_constraints"])
+    columns["sealed_actions"] = actions.seal_actions(context.secrets, alarm_id, settings)
+    return columns
 
 
 def _new_names(connection: Connection, alarm: AlarmRecord, request: UpdateAlarm) -> dict[str, Any]:
+    """Return `name` and `display_name` of a renamed alarm. Unless any name is allowed, an invalid or taken one raises."""
     if request.any_name:
         return names_for(connection, AlarmRecord, alarm.id, request.new_name, project=alarm.project)
     name = check_name("alarm", request.new_name)
@@ -184,47 +205,59 @@ def _new_names(connection: Connection, alarm: AlarmRecord, request: UpdateAlarm)
 
 
 def _without_secrets(settings: Settings) -> dict[str, Any]:
-    lists = ACTION_LISTS.values()
-    return {key: list(map(actions.without_secret, value)) if key in lists else value for key, value in settings.items()}
+    """Return a copy of the settings in which the URLs of actions are masked."""
+    masked = dict(settings)
+    for key in ACTION_LISTS.values():
+        if key in settings:
+            masked[key] = [actions.without_secret(url) for url in settings[key]]
+    return masked
 
 
 @handles(CheckAlarmActions)
 async def check_alarm_actions(request: CheckAlarmActions, context: Context) -> None:
+    """Raise RequestError if the operator does not allow one of these URLs as an action."""
     for url in request.urls:
         actions.check_allowed(url, context.controller.self_service)
 
 
 def _details(context: Context, connection: Connection, alarms: Sequence[AlarmRecord]) -> tuple[AlarmDetails, ...]:
+    """Return the alarms as the caller may see them, each with its actions and its condition in words.
+
+    URLs are masked unless the caller may change the alarm. A restricted caller never sees a signal URL's secret.
+    """
     names = _names(connection, alarms)
     changer = replace(context, action=UpdateAlarm.action)
-
-    def shown_actions(alarm: AlarmRecord) -> dict[str, tuple[str, ...]]:
+    details = []
+    for alarm in alarms:
         urls = actions.open_actions(context.secrets, alarm)
-        shown = urls if changer.sees("alarm", alarm.name, alarm.project) else _without_secrets(urls)
+        if not changer.sees("alarm", alarm.name, alarm.project):
+            urls = _without_secrets(urls)
         if context.caller.is_restricted:
-            shown = {key: [actions.without_signal_secret(url) for url in each] for key, each in shown.items()}
-        return {key: tuple(value) for key, value in shown.items()}
-
-    return tuple(
-        AlarmDetails(replace(each, sealed_actions=None), shown_actions(each), condition_text(each, names[each.project]))
-        for each in alarms
-    )
+            urls = {key: [actions.without_signal_secret(url) for url in each] for key, each in urls.items()}
+        shown = {key: tuple(each) for key, each in urls.items()}
+        condition = condition_text(alarm, names[alarm.project])
+        details.append(AlarmDetails(replace(alarm, sealed_actions=None), shown, condition))
+    return tuple(details)
 
 
 def _names(connection: Connection, alarms: Sequence[AlarmRecord]) -> dict[str, dict[str, str]]:
-    """The servers and pools that they watch, by project and id."""
+    """Return the names of the servers and the load balancers' pools that the alarms mention, by project and id."""
+    mentioned = {alarm.rule.resource_id for alarm in alarms}
+    for alarm in alarms:
+        if alarm.type == EVENT:
+            mentioned.update(str(condition["value"]) for condition in alarm.rule.query)
     names: dict[str, dict[str, str]] = defaultdict(dict)
-    values = {str(term["value"]) for each in alarms if each.type == EVENT for term in each.rule.query}
-    values |= {each.rule.resource_id for each in alarms}
-    for server in store.find_all(connection, ServerRecord, [each for each in values if each.isprintable()]):
+    for server in store.find_all(connection, ServerRecord, [each for each in mentioned if each.isprintable()]):
         names[server.project][server.id] = displayed(server)
-    for pool in store.find_all(connection, MemberPoolRecord, sorted({each.rule.pool_id for each in alarms})):
-        if balancer := store.find(connection, BalancerRecord, pool.balancer_id):
+    for pool in store.find_all(connection, MemberPoolRecord, sorted({alarm.rule.pool_id for alarm in alarms})):
+        balancer = store.find(connection, BalancerRecord, pool.balancer_id)
+        if balancer is not None:
             names[balancer.project][pool.id] = "/".join(filter(None, (displayed(balancer), pool.name)))
     return names
 
 
 def _find(context: Context, connection: Connection, request: ShowAlarm | ListAlarmHistory) -> AlarmRecord:
+    """Return the alarm that the request names. Raises an error if there is none, or the caller has no right to it."""
     alarm = references.owned(connection, AlarmRecord, request.name, context.searched(request.project))
     context.require("alarm", alarm.name, alarm.project)
     return alarm
@@ -232,6 +265,8 @@ def _find(context: Context, connection: Connection, request: ShowAlarm | ListAla
 
 @handles(ListAlarms)
 async def list_alarms(request: ListAlarms, context: Context) -> tuple[AlarmDetails, ...]:
+    """Return the alarms that the caller may see, of one project or of all."""
+
     def read(connection: Connection) -> tuple[AlarmDetails, ...]:
         alarms = store.of_project(connection, AlarmRecord, context.searched(request.project), request.id)
         return _details(context, connection, context.visible("alarm", alarms))
@@ -241,15 +276,24 @@ async def list_alarms(request: ListAlarms, context: Context) -> tuple[AlarmDetai
 
 @handles(ShowAlarm)
 async def show_alarm(request: ShowAlarm, context: Context) -> AlarmDetails:
-    (details,) = await context.read(lambda each: _details(context, each, [_find(context, each, request)]))
+    """Return one alarm. Unless it watches events, its rule is evaluated to show what it finds now; nothing fires."""
+
+    def read(connection: Connection) -> AlarmDetails:
+        alarm = _find(context, connection, request)
+        return _details(context, connection, [alarm])[0]
+
+    details = await context.read(read)
     if details.record.type == EVENT:
         return details
     observer = Observer(context.controller, await _servers(context, details.record.project))
-    return replace(details, now=(await observer.decide(details.record)).reason)
+    decision = await observer.decide(details.record)
+    return replace(details, now=decision.reason)
 
 
 @handles(ListAlarmHistory)
 async def list_alarm_history(request: ListAlarmHistory, context: Context) -> tuple[AlarmHistoryRecord, ...]:
+    """Return an alarm's history, newest first."""
+
     def read(connection: Connection) -> list[AlarmHistoryRecord]:
         return store.all_of(connection, AlarmHistoryRecord, alarm_id=_find(context, connection, request).id)
 
@@ -258,18 +302,24 @@ async def list_alarm_history(request: ListAlarmHistory, context: Context) -> tup
 
 @handles(SearchServers)
 async def search_servers(request: SearchServers, context: Context) -> tuple[Mapping[str, Any], ...]:
+    """Return the visible servers that match a group alarm's query, as Gnocchi's resources, ordered by id."""
     wanted = parse_filter(request.query, resources.FIELDS)
-    servers = sorted(await _servers(context, context.searched(request.project)), key=lambda each: each.id)
-    return tuple(await passing(wanted, map(resources.as_resource, context.visible("server", servers))))
+    servers = await _servers(context, context.searched(request.project))
+    servers.sort(key=lambda server: server.id)
+    visible = context.visible("server", servers)
+    return tuple(await passing(wanted, map(resources.as_resource, visible)))
 
 
 async def _servers(context: Context, project: str) -> list[ServerRecord]:
+    """Return a project's servers from the controller's cache; with an empty name, those of all projects."""
     cached = await context.read(lambda connection: context.controller.servers.read(connection, project))
     return [each.record for each in cached]
 
 
 @handles(DeleteAlarm)
 async def delete_alarm(request: DeleteAlarm, context: Context) -> AlarmRecord:
+    """Remove an alarm with its history and its unsent messages, and return its last record."""
+
     def delete(transaction: TransactionContext) -> AlarmRecord:
         alarm = references.owned(transaction.connection, AlarmRecord, request.name, request.project, lock=True)
         history.forget(transaction.connection, alarm.id)

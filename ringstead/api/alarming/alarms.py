@@ -37,6 +37,7 @@ routes = Routes("/v2")
 
 
 def _view(details: AlarmDetails) -> Json:
+    """Return an alarm as Aodh's API shows it."""
     alarm = details.record
     settings = settings_of(alarm, details.actions)
     return {
@@ -54,29 +55,40 @@ def _view(details: AlarmDetails) -> Json:
 
 
 async def _find(call: Call, alarm_id: str = "") -> AlarmDetails:
+    """Return the alarm with this id, by default the one in the call's path. Raises ApiError 404."""
     alarm_id = alarm_id or call.path("alarm")
-    if not (found := await call.ask(ListAlarms(searched_project(call), alarm_id))):
+    found = await call.ask(ListAlarms(searched_project(call), alarm_id))
+    if not found:
         raise ApiError(404, f"Alarm {short(alarm_id)} not found")
     return found[0]
 
 
 async def _views(call: Call, project: str) -> list[Json]:
-    """The latest change first."""
-    return [_view(each) for each in sorted(await call.ask(ListAlarms(project)), key=lambda a: -a.record.updated_s)]
+    """Return a project's alarms as Aodh's API shows them, the most recently changed first."""
+    alarms = await call.ask(ListAlarms(project))
+    return [_view(each) for each in sorted(alarms, key=lambda each: -each.record.updated_s)]
 
 
 def _settings(body: Fields) -> Json:
-    """All of them: what the body leaves out gets its default."""
-    rule = f"{body.choice('type', tuple(RULES))}_rule"
-    body.only("name", "state", "project_id", rule, *SETTINGS.keys() - {"rule"}, *_READ_ONLY)
+    """Return all settings from the body of a POST or PUT. What it leaves out is None, and so gets its default.
+
+    Raises ApiError for an unknown type or key, and for an empty name.
+    """
+    rule_key = f"{body.choice('type', tuple(RULES))}_rule"
+    setting_keys = SETTINGS.keys() - {"rule"}
+    body.only("name", "state", "project_id", rule_key, *setting_keys, *_READ_ONLY)
     if not body.text("name"):
         raise body.wrong("name", "must not be empty")
-    return {key: body.values.get(key) for key in SETTINGS} | {"rule": body.part(rule).values}
+    settings = {key: body.values.get(key) for key in SETTINGS}
+    settings["rule"] = body.part(rule_key).values
+    return settings
 
 
 @routes.get("/alarms", Rule.READER)
 async def list_alarms(call: Call) -> Response:
-    terms, project = url_terms(call), searched_project(call)
+    """List the alarms that match the URL's `q.` terms. An administrator gets those of all projects, unless told not to."""
+    terms = url_terms(call)
+    project = searched_project(call)
     for field, comparison, value in terms:
         if field in ("all_projects", "project_id") and comparison != "eq":
             raise ApiError(400, f"{field} can only be compared with eq")
@@ -86,12 +98,14 @@ async def list_alarms(call: Call) -> Response:
             project = call.project
         elif field == "all_projects" and not call.admin:
             raise ApiError(403, "all_projects needs the role admin")
-    wanted = filter_of([each for each in terms if each[0] != "all_projects"], _FILTERS)
-    return paged(call, await passing(wanted, await _views(call, project)), _FIELDS, "alarm_id")
+    wanted = filter_of([term for term in terms if term.field != "all_projects"], _FILTERS)
+    found = await passing(wanted, await _views(call, project))
+    return paged(call, found, _FIELDS, "alarm_id")
 
 
 @routes.post("/query/alarms", Rule.READER)
 async def query_alarms(call: Call) -> Response:
+    """List the alarms that match the filter in the body, in its order and up to its limit."""
     wanted, order, limit = await body_query(call, _FIELDS)
     found = await passing(wanted, await _views(call, searched_project(call)))
     return json_response(ordered(found, order, _FIELDS)[:limit])
@@ -117,11 +131,14 @@ async def show_alarm(call: Call) -> Json:
 
 @routes.put("/alarms/{alarm}", Rule.MEMBER)
 async def update_alarm(call: Call) -> Json:
-    alarm, body = (await _find(call)).record, await call.body()
+    """Replace all of an alarm's settings with those in the body, and return the alarm."""
+    alarm = (await _find(call)).record
+    body = await call.body()
     for name, value in (("project_id", alarm.project), ("user_id", alarm.creator)):
         if body.text(name, value) != value:
             raise body.wrong(name, "can't be changed")
-    state, name = body.text("state", ""), body.text("name")
+    state = body.text("state", "")
+    name = body.text("name")
     with references():
         await call.ask(UpdateAlarm(alarm.id, alarm.project, _settings(body), state, name, any_name=True))
     return _view(await _find(call))
@@ -140,22 +157,21 @@ async def show_state(call: Call) -> Response:
 
 @routes.put("/alarms/{alarm}/state", Rule.MEMBER)
 async def set_state(call: Call) -> Response:
+    """Set the state that the body gives as a bare JSON string, and return it. No action runs."""
     alarm = (await _find(call)).record
     state = Fields({"state": await call.json()}).choice("state", tuple(ACTION_LISTS))
-    return json_response((await call.ask(UpdateAlarm(alarm.id, alarm.project, state=state))).state)
+    changed = await call.ask(UpdateAlarm(alarm.id, alarm.project, state=state))
+    return json_response(changed.state)
 
 
 async def _history(call: Call, alarm: AlarmRecord) -> list[Json]:
-    def detail(entry: AlarmHistoryRecord) -> str:
-        results = [{"action": url, "result": result} for url, result in entry.results]
-        return json.dumps({**entry.detail, **({"actions": results} if results else {})}, ensure_ascii=False)
-
+    """Return an alarm's history as Aodh's API shows it, newest first."""
     return [
         {
             "alarm_id": alarm.id,
             "event_id": entry.id,
             "type": entry.type,
-            "detail": detail(entry),
+            "detail": _detail_text(entry),
             "severity": alarm.severity,
             "project_id": alarm.project,
             "on_behalf_of": alarm.project,
@@ -166,17 +182,32 @@ async def _history(call: Call, alarm: AlarmRecord) -> list[Json]:
     ]
 
 
+def _detail_text(entry: AlarmHistoryRecord) -> str:
+    """Return an entry's details as JSON text, with the results of its actions if it has any."""
+    detail = dict(entry.detail)
+    if entry.results:
+        detail["actions"] = [{"action": url, "result": result} for url, result in entry.results]
+    return json.dumps(detail, ensure_ascii=False)
+
+
 @routes.get("/alarms/{alarm}/history", Rule.READER)
 async def show_history(call: Call) -> Response:
-    entries = await _history(call, (await _find(call)).record)
-    return paged(call, await passing(filter_of(url_terms(call), _ENTRY_FIELDS), entries), _ENTRY_FIELDS, "event_id")
+    """List the entries of one alarm's history that match the URL's `q.` terms."""
+    alarm = (await _find(call)).record
+    entries = await _history(call, alarm)
+    wanted = filter_of(url_terms(call), _ENTRY_FIELDS)
+    return paged(call, await passing(wanted, entries), _ENTRY_FIELDS, "event_id")
 
 
 @routes.post("/query/alarms/history", Rule.READER)
 async def query_history(call: Call) -> Response:
-    """Reads one alarm at a time, so that neither the database nor the memory is tied up."""
+    """Search the histories of all visible alarms with the filter in the body. By default the newest entry comes first.
+
+    It reads one alarm at a time, so that neither the database nor the memory is tied up.
+    """
     wanted, order, limit = await body_query(call, _ENTRY_FIELDS)
-    order, found = order or [("timestamp", "desc")], list[Json]()
+    order = order or [("timestamp", "desc")]
+    found: list[Json] = []
     for each in await call.ask(ListAlarms(searched_project(call))):
         try:
             found += await passing(wanted, await _history(call, each.record))
@@ -185,6 +216,7 @@ async def query_history(call: Call) -> Response:
                 raise
         if limit and len(found) > 2 * limit:
             found = ordered(found, order, _ENTRY_FIELDS)[:limit]
-        if min(len(found), limit or len(found)) > FOUND_ENTRIES_MAX:
+        answer_count = min(len(found), limit) if limit else len(found)
+        if answer_count > FOUND_ENTRIES_MAX:
             raise ApiError(400, f"more than {FOUND_ENTRIES_MAX} entries match; narrow the filter, or set a lower limit")
     return json_response(ordered(found, order, _ENTRY_FIELDS)[:limit])

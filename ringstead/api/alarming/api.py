@@ -23,33 +23,39 @@ routes = Routes()
 
 
 def aodh_body(error: ApiError) -> Json:
-    """The error as Aodh writes it."""
+    """Return the body of an error's answer, as Aodh writes it."""
     code = "Client" if error.status < 500 else "Server"
     return {"error_message": {"faultcode": code, "faultstring": str(error), "debuginfo": None}}
 
 
 @routes.get("/", Rule.PUBLIC)
 async def versions(call: Call) -> Json:
-    """Aodh lists XML too, and Tempest compares the list. Only JSON is served."""
+    """Return the API's version document. It lists XML, as Aodh's does and Tempest expects, but only JSON is served."""
     media_types = [
         {"base": f"application/{form}", "type": f"application/vnd.openstack.telemetry-v2+{form}"}
         for form in ("json", "xml")
     ]
     version = {"id": "v2", "status": "stable", "updated": "2013-02-13T00:00:00Z", "media-types": media_types}
-    return {"versions": {"values": [version | {"links": [{"rel": "self", "href": f"{call.url}/alarming/v2"}]}]}}
+    links = [{"rel": "self", "href": f"{call.url}/alarming/v2"}]
+    return {"versions": {"values": [version | {"links": links}]}}
 
 
 @routes.get("/v2/capabilities", Rule.READER)
 async def capabilities(call: Call) -> Json:
-    api = {f"{of}:query:{kind}": True for of in ("alarms", "alarms:history") for kind in ("simple", "complex")}
+    """Say that alarms and their histories can be searched with both simple and complex queries."""
+    api = {
+        "alarms:query:simple": True,
+        "alarms:query:complex": True,
+        "alarms:history:query:simple": True,
+        "alarms:history:query:complex": True,
+    }
     return {"api": api, "alarm_storage": {"storage:production_ready": True}}
 
 
 def _quota(project: str, quota: NetworkQuota) -> Json:
-    return {
-        "project_id": project,
-        "quotas": [{"resource": "alarms", "limit": quota.limits.get("alarms", COUNTED["alarms"].default)}],
-    }
+    """Return a project's limit on alarms, as Aodh shows a quota."""
+    limit = quota.limits.get("alarms", COUNTED["alarms"].default)
+    return {"project_id": project, "quotas": [{"resource": "alarms", "limit": limit}]}
 
 
 @routes.get("/v2/quotas", Rule.READER)
@@ -60,14 +66,16 @@ async def show_quota(call: Call) -> Json:
 
 @routes.post("/v2/quotas", Rule.ADMIN, 201)
 async def set_quota(call: Call) -> Json:
-    """-1 restores the default."""
+    """Set a project's limit on alarms, and return it. -1 restores the default."""
     body = (await call.body()).only("project_id", "quotas")
     limits = {each.choice("resource", ("alarms",)): each.integer("limit", minimum=-1) for each in body.parts("quotas")}
-    return _quota(body.text("project_id"), await call.ask(SetNetworkQuota(body.text("project_id"), limits)))
+    project = body.text("project_id")
+    return _quota(project, await call.ask(SetNetworkQuota(project, limits)))
 
 
 @routes.post("/v1/search/resource/instance", Rule.READER)
 async def search_servers(call: Call) -> Response:
+    """Answer Gnocchi's search for instances: list the servers that match the filter in the body."""
     call.query.only("sort", "limit", "marker", "details")
     try:
         query = json.dumps(await call.json())

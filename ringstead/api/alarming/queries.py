@@ -9,7 +9,7 @@ import json
 from collections.abc import Sequence
 from datetime import UTC
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
 from starlette.responses import Response
@@ -23,34 +23,52 @@ from scheduler.alarms.event_types import parse_time
 from scheduler.alarms.filters import CHARACTERS_MAX, Filter, parse_filter
 from scheduler.records.applications.alarms import SEVERITIES
 
-Term = tuple[str, str, str]
-"""A field, a comparison and a value."""
 Order = list[tuple[str, str]]
+"""Fields with `asc` or `desc`, the most significant first."""
+
+
+class Term(NamedTuple):
+    """One `q.field` of a URL, with its `q.op` and `q.value`."""
+
+    field: str
+    comparison: str
+    value: str
 
 
 def own_project(call: Call, project: str) -> str:
-    """Aodh answers 401 to a member who names another project."""
+    """Return the project if it is the caller's, or the caller is an administrator. Else raise ApiError 401, as Aodh does."""
     if project != call.project and not call.admin:
         raise ApiError(401, f"Not Authorized to access project {short(project)}")
     return project
 
 
 def url_terms(call: Call) -> list[Term]:
+    """Return the terms that the URL gives in `q.field`, `q.op` and `q.value`. Raises ApiError 400.
+
+    The comparison is `eq` by default. The fields `project` and `user` stand for `project_id` and `user_id`.
+    """
     call.query.only("q.field", "q.op", "q.value", "q.type", "sort", "limit", "marker")
-    fields, comparisons, values = (call.request.query_params.getlist(f"q.{each}") for each in ("field", "op", "value"))
-    if len(fields) != len(values) or len(comparisons) not in (0, len(fields)):
+    parameters = call.request.query_params
+    fields = parameters.getlist("q.field")
+    comparisons = parameters.getlist("q.op") or [""] * len(fields)
+    values = parameters.getlist("q.value")
+    if not len(fields) == len(comparisons) == len(values):
         raise ApiError(400, "each q.field needs its q.value, and its q.op if any has one")
-    names = [f"{each}_id" if each in ("project", "user") else each for each in fields]
-    return list(zip(names, [each or "eq" for each in comparisons or [""] * len(fields)], values, strict=True))
+    terms = []
+    for field, comparison, value in zip(fields, comparisons, values, strict=True):
+        name = f"{field}_id" if field in ("project", "user") else field
+        terms.append(Term(name, comparison or "eq", value))
+    return terms
 
 
 def filter_of(terms: Sequence[Term], fields: tuple[str, ...]) -> Filter:
+    """Return a filter for the items that meet all terms. A term may use only these fields."""
     parts = [{comparison: {field: value}} for field, comparison, value in terms]
     return parse_filter(json.dumps({"and": parts} if parts else {}), fields, _as_shown)
 
 
 def _as_shown(field: str, value: Any) -> Any:
-    """A value in the form that answers have. Times in that form compare as text."""
+    """Convert a filter's value into the form that this field has in answers. Times in that form compare as text."""
     if field in ("enabled", "repeat_actions"):
         return Fields({field: value}).flag(field)
     if not field.endswith("timestamp"):
@@ -62,18 +80,26 @@ def _as_shown(field: str, value: Any) -> Any:
 
 
 def paged(call: Call, items: list[Json], fields: tuple[str, ...], key: str) -> Response:
-    """The items as `sort`, `marker` and `limit` in the URL want them."""
-    sorts = (each.partition(":") for each in call.request.query_params.getlist("sort"))
-    items = ordered(items, [(field, direction or "asc") for field, _, direction in sorts], fields)
-    if marker := call.query.text("marker", ""):
-        if marker not in (ids := [each[key] for each in items]):
+    """Answer with the items as `sort`, `marker` and `limit` in the URL want them. The marker is a value of `key`."""
+    order = []
+    for sort in call.request.query_params.getlist("sort"):
+        field, _, direction = sort.partition(":")
+        order.append((field, direction or "asc"))
+    items = ordered(items, order, fields)
+    marker = call.query.text("marker", "")
+    if marker:
+        ids = [item[key] for item in items]
+        if marker not in ids:
             raise ApiError(400, f"marker {marker!r} is not in this list; start again without it")
         items = items[ids.index(marker) + 1 :]
-    return json_response(items[: call.query.integer("limit", 0, minimum=1) or None])
+    limit = call.query.integer("limit", 0, minimum=1) or None
+    return json_response(items[:limit])
 
 
 def ordered(items: list[Json], order: Order, fields: tuple[str, ...]) -> list[Json]:
-    if len(order) > SORT_KEYS_MAX or any(f not in fields or way.lower() not in ("asc", "desc") for f, way in order):
+    """Return the items in this order, which may use only `fields`. Raises ApiError 400."""
+    is_known = all(field in fields and direction.lower() in ("asc", "desc") for field, direction in order)
+    if len(order) > SORT_KEYS_MAX or not is_known:
         raise ApiError(400, f"a list is sorted asc or desc, by at most {SORT_KEYS_MAX} of {', '.join(fields)}")
     for field, direction in reversed(order):
         items = sorted(items, key=partial(_rank, field), reverse=direction.lower() == "desc")
@@ -81,11 +107,14 @@ def ordered(items: list[Json], order: Order, fields: tuple[str, ...]) -> list[Js
 
 
 def _rank(field: str, item: Json) -> str:
-    return str(SEVERITIES.index(item[field]) if field == "severity" else item.get(field) or "")
+    """Return the text by which an item is sorted on this field. Severities go from low to critical."""
+    if field == "severity":
+        return str(SEVERITIES.index(item[field]))
+    return str(item.get(field) or "")
 
 
 async def body_query(call: Call, fields: tuple[str, ...]) -> tuple[Filter, Order, int | None]:
-    """The filter, order and limit in the request's body."""
+    """Return the filter, order and limit in the request's body. They may use only `fields`. The limit may be None."""
     body = (await call.body()).only("filter", "orderby", "limit")
     try:
         entries = orjson.loads(body.text("orderby", "") or "[]")

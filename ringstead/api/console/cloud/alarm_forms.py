@@ -5,17 +5,18 @@ Invariant: saving a form keeps what it does not show, such as a rule's periods, 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Done, Field, Form, url
 from ringstead.api.console.frame.visit import Visit
+from ringstead_common.duration_text import exact_duration
 from scheduler.alarms.event_types import EVENT_TYPES, STATE_CHANGE
 from scheduler.alarms.meters import GAUGES, METERS, group_query, periods_for
 from scheduler.alarms.settings import settings_of
-from scheduler.alarms.wording import RELATIONS, span_text
+from scheduler.alarms.wording import RELATIONS
 from scheduler.records.applications.alarms import (
     ACTION_LISTS,
     ALARM,
@@ -39,10 +40,15 @@ _NEW_RULE: Final = AlarmRule.of(
 
 
 def _limit_fields(rule: AlarmRule) -> list[Field]:
-    """A counter's limit is for one period, so its metric and periods stay."""
+    """Return the fields for a threshold rule's metric, comparison, limit and duration, filled in from `rule`.
+
+    A counter's limit is for one period, so its metric and duration have no other choices.
+    """
     is_gauge = rule.metric in GAUGES
-    metrics = {name: f"{name} ({METERS[name].unit})" for name in (GAUGES if is_gauge else [rule.metric])}
-    windows = {str(each): span_text(each) for each in sorted({rule.window_s, *_WINDOWS_S * is_gauge})}
+    metric_names = GAUGES if is_gauge else (rule.metric,)
+    windows_s = sorted({rule.window_s, *_WINDOWS_S}) if is_gauge else [rule.window_s]
+    metrics = {name: f"{name} ({METERS[name].unit})" for name in metric_names}
+    windows = {str(each): exact_duration(each) for each in windows_s}
     return [
         things.select("metric", "Metric", metrics, rule.metric),
         things.select("comparison_operator", "Is", RELATIONS, rule.comparison_operator),
@@ -52,57 +58,74 @@ def _limit_fields(rule: AlarmRule) -> list[Field]:
 
 
 def _limit(visit: Visit, old: AlarmRule) -> dict[str, Any]:
+    """Return the rule `old` with what the form's threshold fields say. Its periods stay if the duration is the same."""
+    rule = dict(old)
     window_s = visit.integer("window_s")
-    periods = {} if window_s == old.window_s else periods_for(window_s)
-    return {**old, **periods, **{key: visit.text(key) for key in ("metric", "comparison_operator", "threshold")}}
+    if window_s != old.window_s:
+        rule |= periods_for(window_s)
+    for key in ("metric", "comparison_operator", "threshold"):
+        rule[key] = visit.text(key)
+    return rule
 
 
 def _event_field(value: str) -> Field:
+    """Return the field for an event rule's type of event, which suggests the known types."""
     choices = {each: each for each in ("*.error", *sorted(EVENT_TYPES))}
     hint = f"* stands for any text. {STATE_CHANGE} is any change of a server's state."
     return Field("event_type", "Event", value=value, choices=choices, required=True, help=hint)
 
 
 def _common_fields(old: Mapping[str, Any]) -> list[Field]:
-    def actions(state: str, key: str) -> Field:
-        lines = "\n".join(each.removeprefix("mailto:") for each in old.get(key, ()))
-        hint = "Mail addresses, webhooks or signal URLs of scaling policies, one on each line." * (state == ALARM)
-        return Field(key, f"On {state}", "textarea", value=lines, help=hint, advanced=state != ALARM and not lines)
+    """Return the fields that every type of alarm has: actions, repetition, severity and description.
 
+    They are filled in from the settings `old`.
+    """
+    fields = [_actions_field(state, key, old.get(key, ())) for state, key in ACTION_LISTS.items()]
+    repeats = old.get("repeat_actions", False)
+    severities = {each: each for each in SEVERITIES}
     return [
-        *(actions(*each) for each in ACTION_LISTS.items()),
-        Field(
-            "repeat_actions", "Repeat the actions", "checkbox", value=old.get("repeat_actions", False), advanced=True
-        ),
-        things.select(
-            "severity", "Severity", {each: each for each in SEVERITIES}, old.get("severity", ""), advanced=True
-        ),
+        *fields,
+        Field("repeat_actions", "Repeat the actions", "checkbox", value=repeats, advanced=True),
+        things.select("severity", "Severity", severities, old.get("severity", ""), advanced=True),
         Field("description", "Description", value=old.get("description", ""), advanced=True),
     ]
 
 
+def _actions_field(state: str, key: str, urls: Sequence[str]) -> Field:
+    """Return the text area for one state's actions. An empty one is among the advanced fields, except that for `alarm`."""
+    lines = "\n".join(each.removeprefix("mailto:") for each in urls)
+    hint = "Mail addresses, webhooks or signal URLs of scaling policies, one on each line." if state == ALARM else ""
+    return Field(key, f"On {state}", "textarea", value=lines, help=hint, advanced=state != ALARM and not lines)
+
+
 def _common(visit: Visit) -> dict[str, Any]:
-    lists = {
-        key: [each if ":" in each else f"mailto:{each.strip(',;')}" for each in visit.text(key, "").split()]
-        for key in ACTION_LISTS.values()
-    }
-    texts = {key: visit.text(key, "") for key in ("severity", "description")}
-    return {**lists, **texts, "repeat_actions": visit.flag("repeat_actions")}
+    """Return the settings that were entered in `_common_fields`. An action without a colon is a mail address."""
+    settings: dict[str, Any] = {}
+    for key in ACTION_LISTS.values():
+        words = visit.text(key, "").split()
+        settings[key] = [word if ":" in word else f"mailto:{word.strip(',;')}" for word in words]
+    settings["severity"] = visit.text("severity", "")
+    settings["description"] = visit.text("description", "")
+    settings["repeat_actions"] = visit.flag("repeat_actions")
+    return settings
 
 
 def _new_form(*fields: Field, intro: str = "", **settings: Any) -> Form:
+    """Return the form for a new alarm: its name, its rule's `fields`, and the common fields with these default settings."""
     return Form(
         [things.new_id_field(), things.name_field(), *fields, *_common_fields(settings)], intro, submit="Create"
     )
 
 
 async def _create(visit: Visit, kind: str, rule: Mapping[str, Any]) -> Done:
+    """Create an alarm of this type and rule, with the form's name and common settings, and go to its page."""
     settings = {"type": kind, "rule": rule, **_common(visit)}
     made = await visit.ask(CreateAlarm(visit.text("new_name"), visit.project, settings, id=visit.text("id", "")))
     return Done(f"Created alarm {made.name}", go=url("/alarms/show", things.key_of(made)))
 
 
 async def _threshold_form(visit: Visit) -> Form:
+    """Return the form for a new alarm on a metric of one server, or of a group of servers."""
     servers = await visit.ask(SearchServers(visit.project))
     groups = {
         group_query(each["server_group"]): f"Group {each['server_group']}, with {each['display_name']}"
@@ -117,49 +140,64 @@ async def _threshold_form(visit: Visit) -> Form:
 
 @routes.action("/alarms/create", "Create alarm", cloud("alarm.create"), form=_threshold_form)
 async def create(visit: Visit) -> Done:
+    """Create an alarm on a metric. The form's `server` is a server, or the JSON query of a group."""
     subject = visit.text("server")
-    kind, key = (GROUP_THRESHOLD, "query") if subject.startswith("{") else (SERVER_THRESHOLD, "resource_id")
-    return await _create(visit, kind, _limit(visit, _NEW_RULE) | {key: subject})
+    rule = _limit(visit, _NEW_RULE)
+    if subject.startswith("{"):
+        return await _create(visit, GROUP_THRESHOLD, rule | {"query": subject})
+    return await _create(visit, SERVER_THRESHOLD, rule | {"resource_id": subject})
 
 
 async def _event_form(visit: Visit) -> Form:
-    server = things.select("server", "Server", {"": "Any"} | await things.server_choices(visit, with_parts=True))
-    return _new_form(_event_field("*.error"), server, repeat_actions=True)
+    """Return the form for a new alarm on events. By default it fires on every error of any server."""
+    servers = await things.server_choices(visit, with_parts=True)
+    server_field = things.select("server", "Server", {"": "Any"} | servers)
+    return _new_form(_event_field("*.error"), server_field, repeat_actions=True)
 
 
 @routes.action("/alarms/create-event", "Watch events", cloud("alarm.create"), form=_event_form)
 async def create_for_events(visit: Visit) -> Done:
-    query = [{"field": "traits.instance_id", "value": server}] if (server := visit.text("server", "")) else []
+    """Create an alarm on a type of event, of one server if the form names one."""
+    server = visit.text("server", "")
+    query = [{"field": "traits.instance_id", "value": server}] if server else []
     return await _create(visit, EVENT, {"event_type": visit.text("event_type"), "query": query})
 
 
 async def _health_form(visit: Visit) -> Form:
-    pools = {
-        pool.id: f"{displayed(each.configuration.record)}: {pool.name or pool.id}"
-        for each in await visit.ask(ListBalancers(visit.project))
-        for pool in each.configuration.pools
-    }
-    return _new_form(
-        things.select("pool_id", "Load balancer", pools), intro="It fires when a member fails its health check."
-    )
+    """Return the form for a new alarm on the members of one of the project's load balancer pools."""
+    pools = {}
+    for balancer in await visit.ask(ListBalancers(visit.project)):
+        for pool in balancer.configuration.pools:
+            pools[pool.id] = f"{displayed(balancer.configuration.record)}: {pool.name or pool.id}"
+    pool_field = things.select("pool_id", "Load balancer", pools)
+    return _new_form(pool_field, intro="It fires when a member fails its health check.")
 
 
 @routes.action("/alarms/create-health", "Watch a load balancer", cloud("alarm.create"), form=_health_form)
 async def create_for_members(visit: Visit) -> Done:
+    """Create an alarm that fires when a member of a load balancer's pool fails its health check."""
     return await _create(visit, MEMBER_HEALTH, {"pool_id": visit.text("pool_id")})
 
 
 async def _edit_form(visit: Visit) -> Form:
-    one = await visit.ask(ShowAlarm(*things.target(visit)))
-    rule = one.record.rule
-    fields = _limit_fields(rule) if rule.metric else [_event_field(rule.event_type)] if rule.event_type else []
-    common = _common_fields(settings_of(one.record, one.actions))
-    return Form([things.name_field(displayed(one.record)), *fields, *common], submit="Save")
+    """Return the form that changes an alarm: its name, its limit or type of event, and the common fields."""
+    details = await visit.ask(ShowAlarm(*things.target(visit)))
+    rule = details.record.rule
+    fields = [things.name_field(displayed(details.record))]
+    if rule.metric:
+        fields += _limit_fields(rule)
+    elif rule.event_type:
+        fields.append(_event_field(rule.event_type))
+    fields += _common_fields(settings_of(details.record, details.actions))
+    return Form(fields, submit="Save")
 
 
 @routes.action("/alarms/edit", "Edit", cloud("alarm.set"), form=_edit_form)
 async def edit(visit: Visit) -> Done:
-    old = (await visit.ask(ShowAlarm(*things.target(visit)))).record.rule
+    """Save the edit form. What it does not show of the alarm stays."""
+    details = await visit.ask(ShowAlarm(*things.target(visit)))
+    old = details.record.rule
     rule = _limit(visit, old) if old.metric else {**old, "event_type": visit.text("event_type", "") or None}
     request = UpdateAlarm(*things.target(visit), {"rule": rule, **_common(visit)}, new_name=visit.text("new_name"))
-    return Done(f"Saved alarm {(await visit.ask(request)).name}")
+    saved = await visit.ask(request)
+    return Done(f"Saved alarm {saved.name}")

@@ -39,18 +39,33 @@ _ACTIONS: Final = [f"/alarms/{verb}" for verb in ("edit", "disable", "enable", "
 
 
 def _state(alarm: AlarmRecord) -> Badge:
+    """Return the badge of an alarm's state, or one that says `disabled`."""
     return Badge(alarm.state, _TONES[alarm.state]) if alarm.enabled else Badge("disabled")
 
 
 def _offers(one: AlarmDetails, path: str) -> bool:
-    when = {"enable": not one.record.enabled, "disable": one.record.enabled, "reset": one.record.state == ALARM}
-    return when.get(path.rpartition("/")[2], True)
+    """Return whether the action at this path makes sense for the alarm, and so gets a button."""
+    match path:
+        case "/alarms/enable":
+            return not one.record.enabled
+        case "/alarms/disable":
+            return one.record.enabled
+        case "/alarms/reset":
+            return one.record.state == ALARM
+    return True
+
+
+def _is_firing(alarm: AlarmRecord) -> bool:
+    """Return whether the alarm is enabled and in the state `alarm`."""
+    return alarm.enabled and alarm.state == ALARM
 
 
 @routes.page("/alarms", "Alarms", cloud("alarm.list"), menu=Menu("Compute", "bell-alert", 65))
 async def all_alarms(visit: Visit) -> Page:
+    """Show the list of alarms, those that are firing first."""
+    alarms = await visit.ask(ListAlarms(things.scope(visit)))
     table = Table(
-        sorted(await visit.ask(ListAlarms(things.scope(visit))), key=lambda one: _state(one.record).text != ALARM),
+        sorted(alarms, key=lambda one: not _is_firing(one.record)),
         {
             "Name": lambda one: things.link(one.record, "/alarms/show"),
             **things.project_column(visit),
@@ -64,13 +79,16 @@ async def all_alarms(visit: Visit) -> Page:
         actions=_ACTIONS,
         offers=_offers,
     )
-    creations = ["/alarms/create", "/alarms/create-event", *["/alarms/create-health"] * things.has_libvirt(visit)]
+    creations = ["/alarms/create", "/alarms/create-event"]
+    if things.has_libvirt(visit):
+        creations.append("/alarms/create-health")
     blocks = await with_hint(visit, table, ListAlarms, "alarms")
     return Page("Alarms", blocks, buttons=things.list_buttons(visit, *creations))
 
 
 @routes.page("/alarms/show", "Alarm", cloud("alarm.show"))
 async def one_alarm(visit: Visit) -> Page:
+    """Show one alarm: its rule, its actions and its history."""
     one = await visit.ask(ShowAlarm(*things.shown(visit)))
     alarm = one.record
     history = Table(
@@ -96,9 +114,11 @@ async def one_alarm(visit: Visit) -> Page:
 
 
 def _rule_facts(one: AlarmDetails) -> Facts:
-    alarm, server = one.record, {"name": one.record.rule.resource_id, "project": one.record.project}
+    """Return the box with an alarm's condition and the reason for its state. Empty lines are left out."""
+    alarm = one.record
+    server = {"name": alarm.rule.resource_id, "project": alarm.project}
     facts: dict[str, Cell] = {
-        "Condition": Link(one.condition, "/servers/show", server) if server["name"] else one.condition,
+        "Condition": Link(one.condition, "/servers/show", server) if alarm.rule.resource_id else one.condition,
         "Now": one.now,
         "State since": Time(alarm.state_s),
         "Reason": alarm.reason,
@@ -110,6 +130,7 @@ def _rule_facts(one: AlarmDetails) -> Facts:
 
 
 def _action_facts(one: AlarmDetails) -> Facts:
+    """Return the box with each state's actions, without their secrets, and with repetition and severity."""
     lists = {
         f"On {state}": tuple(Code(without_secret(each)) for each in one.actions[key]) or "Nothing"
         for state, key in ACTION_LISTS.items()
@@ -121,7 +142,9 @@ def _action_facts(one: AlarmDetails) -> Facts:
 @routes.action("/alarms/enable", "Enable", cloud("alarm.set"), bulk=True)
 @routes.action("/alarms/disable", "Disable", cloud("alarm.set"), bulk=True)
 async def switch(visit: Visit) -> Done:
-    alarm = await visit.ask(UpdateAlarm(*things.target(visit), {"enabled": visit.path.endswith("/enable")}))
+    """Enable or disable an alarm, as the path says."""
+    settings = {"enabled": visit.path.endswith("/enable")}
+    alarm = await visit.ask(UpdateAlarm(*things.target(visit), settings))
     return Done(f"{'Enabled' if alarm.enabled else 'Disabled'} alarm {alarm.name}")
 
 
@@ -129,9 +152,12 @@ async def switch(visit: Visit) -> Done:
     "/alarms/reset", "Reset", cloud("alarm.set"), form=Form(intro="It forgets its state, and can fire again.")
 )
 async def reset(visit: Visit) -> Done:
-    return Done(f"Reset alarm {(await visit.ask(UpdateAlarm(*things.target(visit), state=NO_DATA))).name}")
+    """Set an alarm's state to `insufficient data`, so that it can fire again."""
+    alarm = await visit.ask(UpdateAlarm(*things.target(visit), state=NO_DATA))
+    return Done(f"Reset alarm {alarm.name}")
 
 
 @routes.action("/alarms/delete", "Delete", cloud("alarm.delete"), danger=True, bulk=True)
 async def delete(visit: Visit) -> Done:
-    return Done(f"Deleted alarm {(await visit.ask(DeleteAlarm(*things.target(visit)))).name}", go=url("/alarms"))
+    alarm = await visit.ask(DeleteAlarm(*things.target(visit)))
+    return Done(f"Deleted alarm {alarm.name}", go=url("/alarms"))
