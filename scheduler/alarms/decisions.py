@@ -107,7 +107,7 @@ def decide_threshold(rule: AlarmRule, readings: Sequence[Reading], previous: str
 
     unmeasured = [each for each in readings if None in each.values]
     if unmeasured:
-        names = _listed([each.name for each in unmeasured])
+        names = _names_text([each.name for each in unmeasured])
         shows_high_load = state == _HIGH_STATE.get(rule.comparison_operator, "")
         if shows_high_load:
             reason += f"; data is missing for {names}"
@@ -196,14 +196,14 @@ def decide_members(members: Sequence[MemberRecord], is_up: Mapping[str, bool], n
     failed = [each for each in down if now_s - each.created_s >= GRACE_S]
     data = {"unhealthy_members": [{"id": m.id, "address": m.address, "protocol_port": m.port} for m in failed]}
     if failed:
-        addresses = _listed([each.address for each in failed])
+        addresses = _names_text([each.address for each in failed])
         return Decision(ALARM, f"The health check fails on {len(failed)} of {len(checked)} members: {addresses}", data)
     if down:
         return Decision(None, "A new member has not passed its health check yet")
     return Decision(OK, "Every checked member is healthy", data)
 
 
-def _listed(names: Sequence[str]) -> str:
+def _names_text(names: Sequence[str]) -> str:
     """Return the names in order, with commas. Those beyond NAMED_MAX are only counted."""
     text = ", ".join(sorted(names)[:NAMED_MAX])
     if len(names) > NAMED_MAX:

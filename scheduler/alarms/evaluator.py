@@ -114,7 +114,7 @@ class Evaluator:
         """
         self._errors = []
         self._is_full = not self._is_full
-        servers = await self._controller.read(self._begin)
+        servers = await self._controller.read(self._read_alarms_and_servers)
         if servers is None or await self._lease.keep() is None:
             self._observers.clear()
             return
@@ -125,7 +125,7 @@ class Evaluator:
 
         event_alarms = [each for each in self._alarms.values() if each.type == EVENT]
         if event_alarms and await self._rehearse_all(event_alarms):
-            had_events = await self._controller.request(self._on_events)
+            had_events = await self._controller.request(self._fire_event_alarms)
             if had_events:
                 self._on_commit()
         if self._errors:
@@ -142,7 +142,7 @@ class Evaluator:
             error.add_note(f"alarm {alarm.id}")
             self._errors.append(error)
 
-    def _begin(self, connection: Connection) -> list[ServerRecord] | None:
+    def _read_alarms_and_servers(self, connection: Connection) -> list[ServerRecord] | None:
         """Refresh the enabled alarms in memory, and return all servers. Return None if no alarm is enabled."""
         self._read_alarms(connection)
         if not self._alarms:
@@ -239,7 +239,7 @@ class Evaluator:
             if is_within(alarm.time_constraints, this_round.now_s):
                 decision = await this_round.observer.decide(alarm)
                 server_count = decision.data.get("servers", 1)
-                if self._acts(alarm, decision, this_round.now_s) or _has_new_reason(alarm, decision):
+                if self._must_fire(alarm, decision, this_round.now_s) or _has_new_reason(alarm, decision):
                     urls = self._firing.urls(alarm, decision.state or alarm.state)
                     this_round.spent[alarm.project] += SLOTS_PER_ACTION * len(urls)
                     this_round.decided.append((alarm, decision))
@@ -266,7 +266,7 @@ class Evaluator:
         began_s = self._gap_began_s.setdefault(alarm.id, now_s)
         return now_s - began_s < GAP_S_MAX
 
-    def _acts(self, alarm: AlarmRecord, decision: Decision, now_s: float) -> bool:
+    def _must_fire(self, alarm: AlarmRecord, decision: Decision, now_s: float) -> bool:
         """Return whether the alarm must fire: its state changes, or its actions are due to be repeated.
 
         It does not fire during a short gap in its data.
@@ -322,7 +322,7 @@ class Evaluator:
                 self._take_events(transaction, [alarm])
                 savepoint.rollback()
 
-    def _on_events(self, transaction: TransactionContext) -> bool:
+    def _fire_event_alarms(self, transaction: TransactionContext) -> bool:
         """Fire the alarms that new events match. Returns whether there were events."""
         if not self._has_lease(transaction.connection):
             return False
@@ -345,10 +345,10 @@ class Evaluator:
         for event in take_events(connection, watched, since_s, transaction.now_s, image_projects):
             events_by_project[event.project].append(event)
         for project, events in events_by_project.items():
-            self._fire_events(transaction, alarms_by_project[project], events)
+            self._fire_in_project(transaction, alarms_by_project[project], events)
         return bool(events_by_project)
 
-    def _fire_events(self, transaction: TransactionContext, alarms: list[AlarmRecord], events: list[Event]) -> None:
+    def _fire_in_project(self, transaction: TransactionContext, alarms: list[AlarmRecord], events: list[Event]) -> None:
         """Fire one project's event alarms for its events. An alarm's error undoes only its own writes."""
         connection = transaction.connection
         for alarm_id, decisions in decide_events(alarms, events).items():

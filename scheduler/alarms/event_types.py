@@ -111,10 +111,10 @@ def needs_format_5(pattern: str) -> bool:
 
 def matches(rule: AlarmRule, event: Event) -> bool:
     """Return whether the event is of the rule's type, and meets all of its conditions."""
-    return covers(rule.event_type, event.type) and all(_holds(each, event) for each in rule.query)
+    return covers(rule.event_type, event.type) and all(_meets_condition(each, event) for each in rule.query)
 
 
-def _holds(condition: Mapping[str, str], event: Event) -> bool:
+def _meets_condition(condition: Mapping[str, str], event: Event) -> bool:
     """Return whether the event meets one condition. It does not if the field is missing, or is of another type."""
     field = condition["field"]
     convert = VALUE_TYPES[condition["type"]]

@@ -57,13 +57,13 @@ def take_events(
     changed = [int(key) for key, has_ended in ended.items() if cursor.tasks.get(key) != has_ended]
     for task in sorted(store.find_all(connection, TaskRecord, changed), key=lambda task: task.id):
         key = str(task.id)
-        events += _of_task(task, servers, is_new=key not in cursor.tasks, has_ended=ended[key])
+        events += _task_events(task, servers, is_new=key not in cursor.tasks, has_ended=ended[key])
 
     states = {key: server.state.value for key, server in servers.items()}
     for key, server in servers.items():
         old_state = cursor.server_states.get(key, "building")
         if old_state != states[key]:
-            events.append(Event(STATE_CHANGE, server.project, now_s, _traits(server) | {"old_state": old_state}))
+            events.append(Event(STATE_CHANGE, server.project, now_s, _server_traits(server) | {"old_state": old_state}))
 
     image_events, image_marks = _image_changes(connection, image_projects, cursor.server_states)
     events += image_events
@@ -140,7 +140,7 @@ def _task_states(connection: Connection, cursor: AlarmCursorRecord, since_s: flo
     return floor, {str(number): bool(is_over) for number, is_over in rows}
 
 
-def _of_task(
+def _task_events(
     task: TaskRecord, servers: Mapping[str, ServerRecord], *, is_new: bool, has_ended: bool
 ) -> Iterator[Event]:
     """Yield the event of a task's start if it is new, and that of its end or error if it has ended.
@@ -166,7 +166,7 @@ def _of_task(
     }
     traits = {key: value for key, value in traits.items() if value}
     if subject in servers and servers[subject].project == task.project:
-        traits |= _traits(servers[subject])
+        traits |= _server_traits(servers[subject])
     if is_new:
         yield Event(f"{operation}.start", task.project, task.created_s, traits)
     if has_ended:
@@ -185,7 +185,7 @@ def _operation_of(task: TaskRecord) -> str | None:
     return OPERATIONS.get(kind)
 
 
-def _traits(server: ServerRecord) -> dict[str, Any]:
+def _server_traits(server: ServerRecord) -> dict[str, Any]:
     """Return the traits that describe a server in its events."""
     traits: dict[str, Any] = {
         "resource_id": server.id,

@@ -56,7 +56,7 @@ class Firing:
     def urls(self, alarm: AlarmRecord, state: str) -> list[str]:
         """Return the URLs of the actions to run when the alarm fires with this state. A repeat sends no further mail."""
         urls = open_actions(self.secrets, alarm)[ACTION_LISTS[state]]
-        if _is_news(alarm, state):
+        if _is_transition(alarm, state):
             return list(urls)
         return [url for url in urls if kind_of(url) is not ActionKind.MAIL]
 
@@ -69,7 +69,7 @@ class Firing:
         connection = transaction.connection
         now_s = transaction.now_s
         state = decision.state
-        is_news = _is_news(alarm, state)
+        is_transition = _is_transition(alarm, state)
         body = {
             "alarm_name": displayed(alarm),
             "alarm_id": alarm.id,
@@ -80,23 +80,25 @@ class Firing:
             "reason_data": decision.data,
         }
         urls = self.urls(alarm, state)
-        results = [self._act(transaction, alarm, url, body) for url in urls]
+        results = [self._run_action(transaction, alarm, url, body) for url in urls]
 
         detail = {"state": state, "transition_reason": decision.reason, "reason_data": decision.data}
         shown = [(without_secret(url), result.text) for url, result in zip(urls, results, strict=True)]
-        number = add_entry(transaction, alarm, TRANSITION if is_news else REPEAT, detail, shown)
+        number = add_entry(transaction, alarm, TRANSITION if is_transition else REPEAT, detail, shown)
         for index, url in enumerate(urls):
             if results[index].needs_message:
                 message = AlarmMessageRecord(transaction.new_id(), alarm.id, receiver_of(url), number, index, body)
                 store.add(connection, message)
 
-        since_s = now_s if is_news else alarm.state_s
+        since_s = now_s if is_transition else alarm.state_s
         store.change(
             connection, AlarmRecord, alarm.id, state=state, reason=decision.reason, state_s=since_s, acted_s=now_s
         )
         return replace(alarm, state=state, state_s=since_s)
 
-    def _act(self, transaction: TransactionContext, alarm: AlarmRecord, url: str, body: Mapping[str, Any]) -> _Result:
+    def _run_action(
+        self, transaction: TransactionContext, alarm: AlarmRecord, url: str, body: Mapping[str, Any]
+    ) -> _Result:
         """Run one action: log it, or signal a stack. For a mail or a webhook, only decide whether the outbox has room."""
         kind = kind_of(url)
         connection = transaction.connection
@@ -107,7 +109,7 @@ class Firing:
             return _Result("logged")
         if kind in (ActionKind.MAIL, ActionKind.WEBHOOK):
             waiting = store.count_of(connection, AlarmMessageRecord, alarm_id=alarm.id, receiver=receiver_of(url))
-            waiting_max = WAITING_MAX if _is_news(alarm, body["current"]) else 1
+            waiting_max = WAITING_MAX if _is_transition(alarm, body["current"]) else 1
             if waiting >= waiting_max:
                 return _Result("not sent: earlier messages still wait")
             return _Result("waiting to be sent", needs_message=True)
@@ -121,6 +123,6 @@ class Firing:
             return _Result(f"refused: {error}")
 
 
-def _is_news(alarm: AlarmRecord, state: str) -> bool:
+def _is_transition(alarm: AlarmRecord, state: str) -> bool:
     """Return whether firing with this state is a transition rather than a repeat. Every event counts as a transition."""
     return state != alarm.state or alarm.type == EVENT

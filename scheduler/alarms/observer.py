@@ -82,7 +82,7 @@ class Observer:
         """Return the decision for a threshold or member-health alarm, from present measurements. Nothing is written."""
         if alarm.type == MEMBER_HEALTH:
             fabric = self._fabric
-            return await self._controller.tools.database.look_up(lambda each: self._of_members(each, alarm, fabric))
+            return await self._controller.tools.database.look_up(lambda each: self._decide_members(each, alarm, fabric))
         project = self._projects.get(alarm.project)
         servers = [] if project is None else await project.watched_by(alarm.rule)
         readings = [self._read(alarm.rule, server) for server in servers]
@@ -107,7 +107,7 @@ class Observer:
         """What the hosts last reported about networks and load balancers. It is gathered once a round."""
         return fabric_status(self._controller.tools.pools)
 
-    def _of_members(self, connection: Connection, alarm: AlarmRecord, fabric: FabricStatus) -> Decision:
+    def _decide_members(self, connection: Connection, alarm: AlarmRecord, fabric: FabricStatus) -> Decision:
         """Decide a member-health alarm from what the hosts report of its pool. Another project's pool counts as missing."""
         pool = store.find(connection, MemberPoolRecord, alarm.rule.pool_id)
         if pool is None or not store.count_of(connection, BalancerRecord, id=pool.balancer_id, project=alarm.project):

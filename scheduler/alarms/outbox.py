@@ -94,7 +94,7 @@ class Outbox:
             for project in self._queues:
                 if self._sender_counts[project] < SENDERS_PER_PROJECT:
                     self._sender_counts[project] += 1
-                    nursery.start_soon(self._drain, project)
+                    nursery.start_soon(self._send_queue, project)
         self._raise_failure()
 
     def _raise_failure(self) -> None:
@@ -121,7 +121,7 @@ class Outbox:
         wait_s = due_s - self._now_s()
         return wait_s <= 0 or wait_s > 2 * PAUSES_S[-1]
 
-    async def _drain(self, project: str) -> None:
+    async def _send_queue(self, project: str) -> None:
         """Send a project's due messages one by one. An error ends that, and is kept for `_raise_failure`."""
         has_tried = False
         try:
@@ -147,7 +147,7 @@ class Outbox:
         problem = f"the receiver did not answer within {SEND_S_MAX:.0f} seconds"
         with trio.move_on_after(SEND_S_MAX):
             problem = await self._send(project, url, message)
-        await self._controller.read(partial(self._settle, message, problem))
+        await self._controller.read(partial(self._record_result, message, problem))
 
     def _claim(self, message_id: str, connection: Connection) -> tuple[str, AlarmMessageRecord] | None:
         """Count an attempt and postpone the message, so that nobody else sends it. Return its URL, and it as it was before.
@@ -161,7 +161,7 @@ class Outbox:
         if alarm is None or store.find(connection, AlarmMessageRecord, message_id) != message:
             return None
         try:
-            url = self._admit(alarm, message)
+            url = self._permitted_url(alarm, message)
         except SchedulerError as error:
             set_result(connection, message, f"not sent: {error}")
             store.remove(connection, AlarmMessageRecord, message.id)
@@ -170,7 +170,7 @@ class Outbox:
         store.change(connection, AlarmMessageRecord, message.id, attempts=message.attempts + 1, due_s=due_s)
         return url, message
 
-    def _admit(self, alarm: AlarmRecord, message: AlarmMessageRecord) -> str:
+    def _permitted_url(self, alarm: AlarmRecord, message: AlarmMessageRecord) -> str:
         """Check that the message may still be sent, and return its URL. Raises SchedulerError.
 
         A mail's first attempt counts against the project's hourly limit.
@@ -189,7 +189,7 @@ class Outbox:
             times_s.append(self._now_s())
         return url
 
-    def _settle(self, message: AlarmMessageRecord, problem: str, connection: Connection) -> None:
+    def _record_result(self, message: AlarmMessageRecord, problem: str, connection: Connection) -> None:
         """Write an attempt's result into the history. Schedule the next attempt, or else remove the message.
 
         `problem` is empty if the receiver has confirmed the message. Only a failure with attempts left is tried again.

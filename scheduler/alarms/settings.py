@@ -100,7 +100,7 @@ def _number(value: object) -> float:
     raise RequestError(f"{short(str(value))!r} is not a number")
 
 
-def _whole(maximum: int) -> _Check:
+def _whole_number(maximum: int) -> _Check:
     """Return a check for a whole number from 1 to `maximum`."""
 
     def check(value: object) -> int:
@@ -129,7 +129,7 @@ def _list(check_item: _Check) -> _Check:
     return check
 
 
-def _fields(table: _Table, given: object) -> dict[str, Any]:
+def _checked_map(table: _Table, given: object) -> dict[str, Any]:
     """Check a map against a table, and return a value for each of the table's keys. Raises RequestError.
 
     A key that is missing, null or an empty text gets its default. An unknown key is refused, unless it is null.
@@ -149,7 +149,7 @@ def _fields(table: _Table, given: object) -> dict[str, Any]:
     return found
 
 
-def _known_events(pattern: str) -> None:
+def _check_event_pattern(pattern: str) -> None:
     """Raise RequestError unless the pattern matches some type of event."""
     if not any(event_types.covers(pattern, each) for each in event_types.EVENT_TYPES):
         raise RequestError(f"no event matches {short(pattern)!r}; write one like compute.instance.update or *.error")
@@ -157,7 +157,7 @@ def _known_events(pattern: str) -> None:
 
 def _condition(given: object) -> dict[str, Any]:
     """Check one condition of an event rule, and that its value is of its type. Return it with its defaults."""
-    condition = _fields(_CONDITION, given)
+    condition = _checked_map(_CONDITION, given)
     try:
         event_types.VALUE_TYPES[condition["type"]](condition["value"])
     except ValueError:
@@ -182,7 +182,7 @@ _TIME_CONSTRAINT: Final[_Table] = {
     "name": (_text(), None),
     "description": (_text(), ""),
     "start": (_text(parse=parse_cron), None),
-    "duration": (_whole(DURATION_S_MAX), None),
+    "duration": (_whole_number(DURATION_S_MAX), None),
     "timezone": (_text(parse=parse_zone), ""),
 }
 _THRESHOLD: Final[_Table] = {
@@ -191,8 +191,8 @@ _THRESHOLD: Final[_Table] = {
     "aggregation_method": (_choice((*METHODS, *(RATE + each for each in METHODS))), "mean"),
     "comparison_operator": (_choice(COMPARISONS), "eq"),
     "threshold": (_number, None),
-    "granularity": (_whole(WINDOW_S_MAX), 60),
-    "evaluation_periods": (_whole(WINDOW_S_MAX // slot_s(WINDOW_S_MAX)), 1),
+    "granularity": (_whole_number(WINDOW_S_MAX), 60),
+    "evaluation_periods": (_whole_number(WINDOW_S_MAX // slot_s(WINDOW_S_MAX)), 1),
 }
 RULES: Final[Mapping[str, _Table]] = {
     SERVER_THRESHOLD: {**_THRESHOLD, "resource_id": (_text(), None)},
@@ -200,7 +200,7 @@ RULES: Final[Mapping[str, _Table]] = {
         **_THRESHOLD,
         "query": (_text(CHARACTERS_MAX, lambda text: parse_filter(text, resources.FIELDS)), None),
     },
-    EVENT: {"event_type": (_text(parse=_known_events), "*"), "query": (_list(_condition), ())},
+    EVENT: {"event_type": (_text(parse=_check_event_pattern), "*"), "query": (_list(_condition), ())},
     MEMBER_HEALTH: {"pool_id": (_text(), None), "stack_id": (_text(), ""), "autoscaling_group_id": (_text(), "")},
 }
 SETTINGS: Final[_Table] = {
@@ -210,7 +210,7 @@ SETTINGS: Final[_Table] = {
     "enabled": (_flag, True),
     "severity": (_choice(SEVERITIES), "low"),
     "repeat_actions": (_flag, False),
-    "time_constraints": (_list(lambda each: _fields(_TIME_CONSTRAINT, each)), ()),
+    "time_constraints": (_list(lambda each: _checked_map(_TIME_CONSTRAINT, each)), ()),
     **dict.fromkeys(ACTION_LISTS.values(), (_list(_text(2048)), ())),
 }
 
@@ -220,9 +220,9 @@ def checked_settings(given: Mapping[str, Any]) -> dict[str, Any]:
 
     `scheduler.alarms.actions` checks where actions lead. Raises BadSetting.
     """
-    settings = _fields(SETTINGS, given)
+    settings = _checked_map(SETTINGS, given)
     with _at("rule"):
-        rule = _fields(RULES[settings["type"]], settings["rule"])
+        rule = _checked_map(RULES[settings["type"]], settings["rule"])
         if "metric" in rule:
             _check_method(rule["metric"], rule["aggregation_method"])
             _check_periods(rule["granularity"], rule["evaluation_periods"])

@@ -84,7 +84,7 @@ async def create_alarm(request: CreateAlarm, context: Context) -> AlarmRecord:
     def create(transaction: TransactionContext) -> AlarmRecord:
         alarm_id = request.id or transaction.new_id()
         now_s = transaction.now_s
-        settings = _admitted(context, transaction.connection, request, {})
+        settings = _settings_after(context, transaction.connection, request, {})
         _begin_watching(transaction.connection, request.project, alarm_id, settings)
         alarm = AlarmRecord(
             id=alarm_id,
@@ -114,7 +114,7 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
         store.lock_name(connection, LOCK)  # before the alarm, as the evaluator does
         alarm = references.owned(connection, AlarmRecord, request.name, request.project, lock=True)
         old = settings_of(alarm, actions.open_actions(context.secrets, alarm))
-        settings = _admitted(context, connection, request, old)
+        settings = _settings_after(context, connection, request, old)
         changed = {key: value for key, value in settings.items() if value != old[key]}
         columns = _columns(context, alarm.id, settings)
         if changed.keys() & {"rule", "enabled"}:
@@ -139,7 +139,9 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
     return await context.request(update)
 
 
-def _admitted(context: Context, connection: Connection, request: CreateAlarm | UpdateAlarm, old: Settings) -> Settings:
+def _settings_after(
+    context: Context, connection: Connection, request: CreateAlarm | UpdateAlarm, old: Settings
+) -> Settings:
     """Merge the request's settings into `old`, check them, and return all of them. Raises SchedulerError.
 
     A server's name in the rule becomes its id. What the request leaves alone may name a deleted server, or a URL that
@@ -225,7 +227,7 @@ def _details(context: Context, connection: Connection, alarms: Sequence[AlarmRec
 
     URLs are masked unless the caller may change the alarm. A restricted caller never sees a signal URL's secret.
     """
-    names = _names(connection, alarms)
+    names = _mentioned_names(connection, alarms)
     changer = replace(context, action=UpdateAlarm.action)
     details = []
     for alarm in alarms:
@@ -240,7 +242,7 @@ def _details(context: Context, connection: Connection, alarms: Sequence[AlarmRec
     return tuple(details)
 
 
-def _names(connection: Connection, alarms: Sequence[AlarmRecord]) -> dict[str, dict[str, str]]:
+def _mentioned_names(connection: Connection, alarms: Sequence[AlarmRecord]) -> dict[str, dict[str, str]]:
     """Return the names of the servers and the load balancers' pools that the alarms mention, by project and id."""
     mentioned = {alarm.rule.resource_id for alarm in alarms}
     for alarm in alarms:

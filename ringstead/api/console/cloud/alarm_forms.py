@@ -39,7 +39,7 @@ _NEW_RULE: Final = AlarmRule.of(
 )
 
 
-def _limit_fields(rule: AlarmRule) -> list[Field]:
+def _threshold_fields(rule: AlarmRule) -> list[Field]:
     """Return the fields for a threshold rule's metric, comparison, limit and duration, filled in from `rule`.
 
     A counter's limit is for one period, so its metric and duration have no other choices.
@@ -57,7 +57,7 @@ def _limit_fields(rule: AlarmRule) -> list[Field]:
     ]
 
 
-def _limit(visit: Visit, old: AlarmRule) -> dict[str, Any]:
+def _entered_threshold_rule(visit: Visit, old: AlarmRule) -> dict[str, Any]:
     """Return the rule `old` with what the form's threshold fields say. Its periods stay if the duration is the same."""
     rule = dict(old)
     window_s = visit.integer("window_s")
@@ -98,7 +98,7 @@ def _actions_field(state: str, key: str, urls: Sequence[str]) -> Field:
     return Field(key, f"On {state}", "textarea", value=lines, help=hint, advanced=state != ALARM and not lines)
 
 
-def _common(visit: Visit) -> dict[str, Any]:
+def _entered_common_settings(visit: Visit) -> dict[str, Any]:
     """Return the settings that were entered in `_common_fields`. An action without a colon is a mail address."""
     settings: dict[str, Any] = {}
     for key in ACTION_LISTS.values():
@@ -119,7 +119,7 @@ def _new_form(*fields: Field, intro: str = "", **settings: Any) -> Form:
 
 async def _create(visit: Visit, kind: str, rule: Mapping[str, Any]) -> Done:
     """Create an alarm of this type and rule, with the form's name and common settings, and go to its page."""
-    settings = {"type": kind, "rule": rule, **_common(visit)}
+    settings = {"type": kind, "rule": rule, **_entered_common_settings(visit)}
     made = await visit.ask(CreateAlarm(visit.text("new_name"), visit.project, settings, id=visit.text("id", "")))
     return Done(f"Created alarm {made.name}", go=url("/alarms/show", things.key_of(made)))
 
@@ -134,7 +134,7 @@ async def _threshold_form(visit: Visit) -> Form:
     }
     return _new_form(
         things.select("server", "Server", await things.server_choices(visit, with_parts=True) | groups),
-        *_limit_fields(_NEW_RULE),
+        *_threshold_fields(_NEW_RULE),
     )
 
 
@@ -142,7 +142,7 @@ async def _threshold_form(visit: Visit) -> Form:
 async def create(visit: Visit) -> Done:
     """Create an alarm on a metric. The form's `server` is a server, or the JSON query of a group."""
     subject = visit.text("server")
-    rule = _limit(visit, _NEW_RULE)
+    rule = _entered_threshold_rule(visit, _NEW_RULE)
     if subject.startswith("{"):
         return await _create(visit, GROUP_THRESHOLD, rule | {"query": subject})
     return await _create(visit, SERVER_THRESHOLD, rule | {"resource_id": subject})
@@ -185,7 +185,7 @@ async def _edit_form(visit: Visit) -> Form:
     rule = details.record.rule
     fields = [things.name_field(displayed(details.record))]
     if rule.metric:
-        fields += _limit_fields(rule)
+        fields += _threshold_fields(rule)
     elif rule.event_type:
         fields.append(_event_field(rule.event_type))
     fields += _common_fields(settings_of(details.record, details.actions))
@@ -197,7 +197,13 @@ async def edit(visit: Visit) -> Done:
     """Save the edit form. What it does not show of the alarm stays."""
     details = await visit.ask(ShowAlarm(*things.target(visit)))
     old = details.record.rule
-    rule = _limit(visit, old) if old.metric else {**old, "event_type": visit.text("event_type", "") or None}
-    request = UpdateAlarm(*things.target(visit), {"rule": rule, **_common(visit)}, new_name=visit.text("new_name"))
+    rule = (
+        _entered_threshold_rule(visit, old)
+        if old.metric
+        else {**old, "event_type": visit.text("event_type", "") or None}
+    )
+    request = UpdateAlarm(
+        *things.target(visit), {"rule": rule, **_entered_common_settings(visit)}, new_name=visit.text("new_name")
+    )
     saved = await visit.ask(request)
     return Done(f"Saved alarm {saved.name}")
