@@ -42,7 +42,7 @@ def set_(text: str) -> None:
     """
     address, node = _parsed(text), this_node()
 
-    async def change(registry: Registry, _: Cluster) -> Member:
+    async def change(registry: Registry, _cluster: Cluster) -> Member:
         members = (await registry.read_confirmed()).members
         if address != (await registry.read_hosts()).address:
             _check(address, await _ask_all(node, members, {"do": "probe-address", "address": address}))
