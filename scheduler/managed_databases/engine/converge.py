@@ -40,21 +40,26 @@ Grants = dict[tuple[str, str] | None, AccessKey]
 
 
 async def converge(step: Step, grants: Grants) -> None:
-    """Returns once the instance runs as its record says. Raises Waiting, ServiceError."""
+    """Do what is missing for the instance to run as its record says, and return once it does.
+
+    Raises Waiting, ServiceError.
+    """
     record = step.record
     await parts.converge_access(step)
     await note_backups(step)
     await parts.create_server(step)
     if record.source.is_copy and not step.record.has_data:
         check_deadline(record, _age_s(step))
-    if record.source.is_copy and not (record.source.view or step.record.has_data):
-        await _export(step)
+        if not record.source.view:
+            await _export(step)
+    digest = ""
+    failure = None
     try:
         if not record.tested_id:
             await store_description(step, step.instance.description())
-        digest, failure = await configure(step, grants), None
+        digest = await configure(step, grants)
     except ServiceError as error:  # a full disk must be able to grow while the store or the guest is in trouble
-        digest, failure = "", error
+        failure = error
     await parts.change_server(step)
     if failure:
         raise failure
@@ -66,31 +71,34 @@ async def converge(step: Step, grants: Grants) -> None:
 
 
 async def configure(step: Step, grants: Grants) -> str:
-    """Send the guest its configuration if it answers and has another. Returns the digest."""
-    record, holder = step.record, step.holder
+    """Send the guest its configuration, if it answers and has another. Returns the wanted configuration's digest."""
+    record = step.record
+    holder = step.holder
     bucket = "" if record.tested_id else bucket_of(record.id)
-    reads = (record.source.bucket, record.source.view) if record.source.view and not record.has_data else None
+    needs_source = record.source.view and not record.has_data
+    reads = (record.source.bucket, record.source.view) if needs_source else None
     if reads not in grants:
         grants.clear()
         grants[reads] = await _grant(step, bucket, reads)
-    key, tls = grants[reads], await _ensure_certificate(step)
+    key = grants[reads]
+    tls = await _ensure_certificate(step)
     endpoint, settings = await step.read(
-        lambda c: (store_endpoint(c, holder.secrets, record.subnet_id), _settings(c, step))
+        lambda connection: (store_endpoint(connection, holder.secrets, record.subnet_id), _settings(connection, step))
     )
     if endpoint is None:
         raise ServiceError(ErrorKind.CONFLICT, "its subnet has no DHCP, so its guest can't reach the object store")
     wanted = Configure(
-        "",
-        record.id,
-        record.volume_id,
-        settings,
-        record.allowed,
-        tls.certificate,
-        tls.private_key,
-        Store(endpoint.address, endpoint.port, endpoint.certificate, key.region, key.access_key, key.secret_key),
-        bucket,
-        record.backup_every_hours * 3600,
-        _source(record),
+        digest="",
+        instance_id=record.id,
+        volume_id=record.volume_id,
+        settings=settings,
+        allowed=record.allowed,
+        certificate=tls.certificate,
+        private_key=tls.private_key,
+        store=Store(endpoint.address, endpoint.port, endpoint.certificate, key.region, key.access_key, key.secret_key),
+        bucket=bucket,
+        backup_every_s=record.backup_every_hours * 3600,
+        source=_source(record),
     )
     digest = holder.secrets.digest(json.dumps(asdict(wanted), sort_keys=True))
     if step.status is not None and step.status.digest != digest:
@@ -101,8 +109,12 @@ async def configure(step: Step, grants: Grants) -> str:
 
 
 async def _grant(step: Step, bucket: str, reads: tuple[str, str] | None) -> AccessKey:
-    """A grant can stall until another controller has deleted the instance. Then it is taken back."""
-    record, repositories = step.record, step.holder.repositories
+    """Return the instance's key to the store, for its own `bucket` and for the source's bucket and view in `reads`.
+
+    A grant can stall until another controller has deleted the instance. Then it is taken back.
+    """
+    record = step.record
+    repositories = step.holder.repositories
     await step.holder.check_lease()
     try:
         return await repositories.grant(record.project, record.id, bucket, reads)
@@ -113,39 +125,55 @@ async def _grant(step: Step, bucket: str, reads: tuple[str, str] | None) -> Acce
 
 
 def _source(record: DatabaseRecord) -> Source | None:
+    """Say where the guest gets its first data: an import, a restore, or nowhere. None once the instance has data."""
     source = record.source
     if record.has_data:
         return None
     if source.is_copy:
         return Source("import", source.bucket, source.view, name=record.id)
-    return Source("restore", source.bucket, source.view, source.moment_s) if source.repository_id else Source("empty")
+    if source.repository_id:
+        return Source("restore", source.bucket, source.view, source.moment_s)
+    return Source("empty")
 
 
 def _settings(connection: Connection, step: Step) -> dict[str, str]:
-    """They are for the wanted flavor, so that the guest boots with them after a resize."""
-    record, server = step.record, step.instance.server
+    """Return the database's settings: those tuned to its flavor and disk, overridden by the user's.
+
+    They are for the wanted flavor, so that the guest boots with them after a resize.
+    """
+    record = step.record
+    server = step.instance.server
     assert server is not None
-    memory_mib, vcpus = server.memory_mib, server.vcpus
+    memory_mib = server.memory_mib
+    vcpus = server.vcpus
     if record.wants_other_flavor(server):
         with suppress(store.NoSuchRecord):  # the resize reports that
             flavor = references.find_flavor(connection, record.flavor, record.project)
-            memory_mib, vcpus = flavor.memory_mib, flavor.vcpus
+            memory_mib = flavor.memory_mib
+            vcpus = flavor.vcpus
     size_bytes = step.instance.volume.size_bytes if step.instance.volume else record.size_bytes
     return ENGINES[record.engine].tuned(memory_mib, vcpus, size_bytes) | step.instance.settings
 
 
 async def _ensure_certificate(step: Step) -> secrets.InstanceSecrets:
-    instance, key, cipher = step.instance, step.record.id, step.holder.secrets
-    names = (instance.host_name, instance.address, *([instance.floating.name] if instance.floating else []))
-    before = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
-    if (after := secrets.with_certificate(before, key, *names)) is not before:
-        await step.holder.commit(lambda transaction: secrets.seal(transaction.connection, cipher, key, after))
+    """Return the instance's secrets, with a TLS certificate for its present names. A new certificate is stored first."""
+    instance = step.instance
+    instance_id = step.record.id
+    cipher = step.holder.secrets
+    names = [instance.host_name, instance.address]
+    if instance.floating:
+        names.append(instance.floating.name)
+    before = await step.read(lambda connection: secrets.unseal(connection, cipher, instance_id))
+    after = secrets.with_certificate(before, instance_id, *names)
+    if after is not before:
+        await step.holder.commit(lambda transaction: secrets.seal(transaction.connection, cipher, instance_id, after))
     return after
 
 
 async def _export(step: Step) -> None:
-    """Have the old instance export its data to its repository."""
-    source, stage = step.record.source, f"exporting the data of {step.record.source.name}"
+    """Have a copy's source instance export its data to its repository, and record where. Raises Waiting until then."""
+    source = step.record.source
+    stage = f"exporting the data of {source.name}"
     old = await step.read(lambda connection: find_instance(connection, source.repository_id))
     if old is None or old.repository is None or old.record.state is DatabaseState.DELETING:
         raise ServiceError(ErrorKind.CONFLICT, f"{source.name} was deleted before its data was exported")
@@ -163,11 +191,12 @@ async def _export(step: Step) -> None:
         if is_final(error):
             raise
         raise _unreachable_error(step, old.record, error) from error
-    await step.note(source=replace(source, view=await step.holder.repositories.view(old.repository, None)))
+    view = await step.holder.repositories.view(old.repository, None)
+    await step.note(source=replace(source, view=view))
 
 
 def _unreachable_error(step: Step, old: DatabaseRecord, error: ServiceError) -> ServiceError:
-    """The error of a copy whose source takes no call. It is final once that has lasted too long."""
+    """Return the error of a copy whose source takes no call. It is final once that has lasted too long."""
     away_s = step.export.unreachable_s(trio.current_time())
     if not old.report.phase:  # this outlasts the controller, but it stands still while the source is held
         away_s = max(away_s, old.report.at_s - old.report.since_s)
@@ -176,26 +205,36 @@ def _unreachable_error(step: Step, old: DatabaseRecord, error: ServiceError) -> 
 
 
 def _age_s(step: Step) -> float:
-    """The time since the instance was asked for. A wrong clock neither hastens nor prevents an end."""
+    """Return the time since the instance was asked for. A wrong clock neither hastens nor prevents an end."""
     tools = step.holder.tools
     by_clock_s = tools.now_s() - step.record.created_s if tools.is_time_agreed() else 0.0
     return max(by_clock_s, step.waited_s)
 
 
 async def _restart(step: Step, digest: str) -> None:
-    """PostgreSQL if the guest answers, and otherwise the server. Either happens once."""
-    record, server, stage = step.record, step.instance.server, "restarting"
+    """Restart PostgreSQL once the guest has the configuration with this digest, or reset the server of a hung guest.
+
+    Either happens once in an operation. Raises Waiting until it is done.
+    """
+    server = step.instance.server
     assert server is not None
-    if step.own_task(await step.tasks(server.id), "power") or (step.status is None and step.silent_s > HUNG_S):
+    has_begun_reset = step.own_task(await step.tasks(server.id), "power") is not None
+    is_hung = step.status is None and step.silent_s > HUNG_S
+    if has_begun_reset or is_hung:
         await parts.reset_server(step)
     elif step.status is None or step.status.digest != digest:
-        raise Waiting(stage)
+        raise Waiting("restarting")
     else:
-        await step.run_job(record.operation_id, JobKind.RESTART, stage)
+        await step.run_job(step.record.operation_id, JobKind.RESTART, "restarting")
 
 
 async def _await_guest(step: Step, digest: str) -> None:
-    record, status = step.record, step.status
+    """Return once the guest runs with the configuration of this digest, and has finished a resize.
+
+    Raises Waiting until then, and ServiceError if the guest has failed or stays silent.
+    """
+    record = step.record
+    status = step.status
     if status is None:
         is_overdue = step.silent_s > SILENT_S_MAX
         fault = f"its guest has not answered for {SILENT_S_MAX / 60:.0f} minutes" if is_overdue else ""
@@ -204,7 +243,9 @@ async def _await_guest(step: Step, digest: str) -> None:
         if is_overdue and not is_undecided:
             raise ServiceError(ErrorKind.CONFLICT, fault)
         raise Waiting("waiting for its guest", fault=fault)
-    overdue = (status.error or "its guest makes no progress") if step.waited_s > PATIENCE_S else ""
+    overdue = ""
+    if step.waited_s > PATIENCE_S:
+        overdue = status.error or "its guest makes no progress"
     if status.digest != digest:
         has_waited_for_source = record.source.repository_id and record.state is DatabaseState.BUILDING
         raise Waiting("configuring its guest", fault=status.error if has_waited_for_source else overdue)
@@ -217,7 +258,7 @@ async def _await_guest(step: Step, digest: str) -> None:
     if status.phase is Phase.STOPPED:  # the controller's database has gone back since
         raise ServiceError(ErrorKind.CONFLICT, "it was shut down for a deletion; restart it, or delete it")
     if status.phase is not Phase.RUNNING:
-        raise Waiting(status.activity or str(status.phase), fault=status.error and overdue)
+        raise Waiting(status.activity or str(status.phase), fault=overdue if status.error else "")
     if record.state is DatabaseState.RESIZING:
         if status.disk_bytes < record.size_bytes:
             raise Waiting("growing its file system", fault=overdue)
@@ -226,17 +267,23 @@ async def _await_guest(step: Step, digest: str) -> None:
 
 
 async def _add_first_users(step: Step) -> None:
-    key, cipher = step.record.id, step.holder.secrets
-    kept = await step.read(lambda connection: secrets.unseal(connection, cipher, key))
+    """Have the guest create the users that were asked for with the instance, and then drop that call from the secrets.
+
+    A call that the guest refuses for good is dropped too, and its error is raised.
+    """
+    instance_id = step.record.id
+    cipher = step.holder.secrets
+    kept = await step.read(lambda connection: secrets.unseal(connection, cipher, instance_id))
+    if kept.first is None:
+        return
 
     def forget(transaction: TransactionContext) -> None:
-        secrets.seal(transaction.connection, cipher, key, replace(kept, first=None))
+        secrets.seal(transaction.connection, cipher, instance_id, replace(kept, first=None))
 
-    if kept.first is not None:
-        try:
-            await step.call(kept.first)
-        except ServiceError as error:
-            if is_final(error):
-                await step.holder.commit(forget)
-            raise
-        await step.holder.commit(forget)
+    try:
+        await step.call(kept.first)
+    except ServiceError as error:
+        if is_final(error):
+            await step.holder.commit(forget)
+        raise
+    await step.holder.commit(forget)

@@ -33,7 +33,7 @@ class ExportWatch:
         return now_s - self.unreachable_since_s
 
     def note_start(self, source_name: str) -> None:
-        """Count a start of the export. A guest forgets its job when it restarts. ServiceError after too many."""
+        """Count a start of the export, and raise ServiceError after too many. A guest forgets its job when it restarts."""
         self.start_count += 1
         if self.start_count > START_COUNT_MAX:
             raise ServiceError(
@@ -43,7 +43,7 @@ class ExportWatch:
 
 
 def check_deadline(record: DatabaseRecord, age_s: float) -> None:
-    """ServiceError, with what the copy last waited for, if it has had its time."""
+    """Raise ServiceError if a copy has taken more than `COPY_DAYS_MAX`. The message says what it last waited for."""
     if age_s > COPY_DAYS_MAX * 86400:
         last = ": ".join(filter(None, (record.stage, record.fault))) or "starting"
         message = f"the copy of {record.source.name} had not ended after {COPY_DAYS_MAX} days; it was {last}"

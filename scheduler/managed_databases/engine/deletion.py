@@ -38,8 +38,10 @@ _ARCHIVING: Final = "archiving its last transactions"
 
 
 async def delete(step: Step, grants: Grants) -> None:
-    """Returns once the record is gone. Raises Waiting, ServiceError."""
-    instance, record, project = step.instance, step.record, step.record.project
+    """Do what is left of an instance's deletion, and return once its record is gone. Raises Waiting, ServiceError."""
+    instance = step.instance
+    record = step.record
+    project = record.project
     if await _may_have_log(step):
         await _archive(step, grants)
     if instance.server:
@@ -49,9 +51,8 @@ async def delete(step: Step, grants: Grants) -> None:
     if instance.server:
         await _remove(step, record.server_id, "delete", DeleteServer(record.server_id, project), "deleting its server")
     if instance.volume:
-        await _remove(
-            step, record.volume_id, "volume-delete", DeleteVolume(record.volume_id, project), "deleting its volume"
-        )
+        request = DeleteVolume(record.volume_id, project)
+        await _remove(step, record.volume_id, "volume-delete", request, "deleting its volume")
     if instance.port:
         await step.ask(DeletePort(record.port_id, project))
     if instance.group:
@@ -64,7 +65,9 @@ async def delete(step: Step, grants: Grants) -> None:
 
 
 async def _may_have_log(step: Step) -> bool:
-    record, server = step.record, step.instance.server
+    """Tell whether the guest may hold transactions that must be archived before the deletion goes on."""
+    record = step.record
+    server = step.instance.server
     if server is not None:
         is_deleted = server.state is ServerState.DELETING
     else:  # that alone proves nothing: the records may be older than its build
@@ -77,9 +80,14 @@ async def _may_have_log(step: Step) -> bool:
 
 
 async def _archive(step: Step, grants: Grants) -> None:
-    """Returns once the store has all that was committed."""
-    if (server := step.instance.server) is None or server.state is ServerState.BUILDING:
-        reason = f"the records show no finished server; see `ringstead {'task list' if server else 'reconcile'}`"
+    """Have the guest stop the database and archive its last log. Raises Waiting until the store has all commits.
+
+    It starts or resets the server if that is needed.
+    """
+    server = step.instance.server
+    if server is None or server.state is ServerState.BUILDING:
+        command = "task list" if server else "reconcile"
+        reason = f"the records show no finished server; see `ringstead {command}`"
         raise Waiting(_ARCHIVING, fault=_unarchived_fault(reason), pause_s=RETRY_S)
     try:
         with suppress(ServiceError):  # the disk may have room enough as it is
@@ -89,10 +97,10 @@ async def _archive(step: Step, grants: Grants) -> None:
             await parts.reset_server(step)
         if step.status is None and step.silent_s > SILENT_S_MAX:
             raise Waiting(_ARCHIVING, fault=_unarchived_fault(step.record.report.error))
-        if step.status is not None and not any(
-            job.id == step.record.operation_id and job.state == "done" for job in step.status.jobs
-        ):
-            await configure(step, grants)
+        if step.status is not None:
+            done_ids = [job.id for job in step.status.jobs if job.state == "done"]
+            if step.record.operation_id not in done_ids:
+                await configure(step, grants)
         job = await step.run_job(step.record.operation_id, JobKind.FINISH, _ARCHIVING)
         await step.holder.repositories.view(backups.repository_of(step), job.moment_s)
     except ServiceError as error:
@@ -102,27 +110,34 @@ async def _archive(step: Step, grants: Grants) -> None:
 
 
 def _unarchived_fault(reason: str) -> str:
+    """Return the fault of a deletion that can't archive the last log, with the way to force it."""
     return f"its last transactions are not archived: {reason}; to give them up, use `ringstead database delete --force`"
 
 
 async def _remove(step: Step, subject: str, kind: str, request: Request[Any], stage: str) -> None:
-    """A deletion cancels other tasks, and is repeated if it fails."""
+    """Send the request that deletes a server or volume, unless its task is open already. Always raises Waiting.
+
+    The deletion cancels the subject's other tasks. If it has failed before, it is repeated with pauses.
+    """
     tasks = await step.tasks(subject)
     step.require_tasks_ended([each for each in tasks if each.kind == kind], stage)
-    task_id, earlier = (await step.ask(request)).task_id, step.own_task(tasks, kind)
-    raise Waiting(stage, fault=earlier.error, pause_s=RETRY_S) if earlier and earlier.error else Waiting(stage, task_id)
+    answer = await step.ask(request)
+    earlier = step.own_task(tasks, kind)
+    if earlier and earlier.error:
+        raise Waiting(stage, fault=earlier.error, pause_s=RETRY_S)
+    raise Waiting(stage, answer.task_id)
 
 
 async def _start_retention(step: Step) -> None:
-    known, tools = step.instance.repository, step.holder.tools
+    """Write the time of the deletion into the repository, whose backups expire from then. Waits for agreed clocks."""
+    known = step.instance.repository
+    tools = step.holder.tools
     if not tools.is_time_agreed():
-        raise Waiting(
-            "starting the retention of its backups", fault="the clocks of the nodes disagree", pause_s=RETRY_S
-        )
+        fault = "the clocks of the nodes disagree"
+        raise Waiting("starting the retention of its backups", fault=fault, pause_s=RETRY_S)
+    recorded_s = known.description.deleted_s if known else 0.0
     try:
-        await backups.store_description(
-            step, step.instance.description((known and known.description.deleted_s) or tools.now_s())
-        )
+        await backups.store_description(step, step.instance.description(recorded_s or tools.now_s()))
     except ServiceError as error:
         if known or not is_final(error):
             raise
@@ -132,6 +147,7 @@ async def _start_retention(step: Step) -> None:
 
 
 def _forget(transaction: TransactionContext, instance_id: str) -> None:
+    """Remove an instance's record and secrets, and fail its unfinished named backups."""
     connection = transaction.connection
     for backup in backups.waiting_backups(connection, instance_id=instance_id):
         fault = "its instance was deleted first"

@@ -31,20 +31,29 @@ from scheduler.transactions.display_names import displayed
 
 
 def _description(step: Step) -> str:
+    """Return the description that marks a server, port or the like as a part of this instance."""
     return f"Part of the database instance {step.record.id}"
 
 
 async def converge_access(step: Step) -> None:
-    """The security group with its rules, the port, and the floating IP."""
-    instance, record, notes = step.instance, step.record, Notes(_description(step))
-    name, project = part_name(record), record.project
-    filters = instance.network is not None and instance.network.protection is Protection.SECURITY_GROUPS
-    if filters and instance.port is None and instance.group is None:
+    """Make the security group with its rules, the port and the floating IP agree with the instance's record.
+
+    Raises Waiting after a change of the floating IP, so that the next pass sees the new address.
+    """
+    instance = step.instance
+    record = step.record
+    project = record.project
+    name = part_name(record)
+    notes = Notes(_description(step))
+    is_filtered = instance.network is not None and instance.network.protection is Protection.SECURITY_GROUPS
+    needs_group = is_filtered and instance.port is None
+    if needs_group and instance.group is None:
         await step.ask(CreateSecurityGroup(name, project, notes, any_name=True, id=record.group_id))
-    if instance.group or (filters and instance.port is None):
+    if instance.group or needs_group:
         await _converge_rules(step)
     if instance.port is None and not record.has_data:
-        addresses, groups = (WantedAddress(record.subnet_id, record.address),), (record.group_id,) * filters
+        addresses = (WantedAddress(record.subnet_id, record.address),)
+        groups = (record.group_id,) if is_filtered else ()
         await step.ask(CreatePort(name, project, record.network_id, addresses, groups, notes=notes, id=record.port_id))
     if instance.floating and not record.public_network_id:
         await step.ask(DeleteFloatingIp(record.floating_id, project, detach=True))
@@ -57,26 +66,36 @@ async def converge_access(step: Step) -> None:
 
 
 async def _converge_rules(step: Step) -> None:
-    record, port = step.record, ENGINES[step.record.engine].port
+    """Add and remove ingress rules, so that the group admits only the allowed networks, to the database's port."""
+    record = step.record
+    port = ENGINES[record.engine].port
     rules = await step.read(lambda connection: store.all_of(connection, RuleRecord, group_id=record.group_id))
     present = {meaning(each): each.id for each in rules if each.direction is Direction.INGRESS}
     new = (NewRule(ports=(port, port), remote_cidr=cidr) for cidr in record.allowed)
     wanted = {meaning(new_rule("", record.group_id, each, "")): each for each in new}
     for key in present.keys() - wanted.keys():
         await step.ask(RemoveRule(record.group_id, record.project, present[key]))
-    if added := tuple(each for key, each in wanted.items() if key not in present):
+    added = tuple(each for key, each in wanted.items() if key not in present)
+    if added:
         await step.ask(AddRules(record.group_id, record.project, added))
 
 
 async def create_server(step: Step) -> None:
-    """Returns once the server has been built. Its volume is part of the build, so that both fit on one host."""
-    record, server, stage = step.record, step.instance.server, "creating its server"
+    """Create the instance's server unless it exists, and return once it is built. Raises Waiting, ServiceError.
+
+    Its volume is part of the build, so that both fit on one host.
+    """
+    record = step.record
+    server = step.instance.server
+    stage = "creating its server"
     if server is None and record.has_data:
         message = "its server has no record; see `ringstead reconcile`, or restore the instance from its backups"
         raise ServiceError(ErrorKind.CONFLICT, message)
     if server is None:
         _require_no_disk(step)
-        host_name, disk_bytes = await step.read(lambda c: (free_host_name(c, record), root_bytes(c, record.image_id)))
+        host_name, disk_bytes = await step.read(
+            lambda connection: (free_host_name(connection, record), root_bytes(connection, record.image_id))
+        )
         wanted = NewServer(
             f"{displayed(record)[:252]}-db",  # Trove's clients search for the instance's whole name
             record.project,
@@ -104,7 +123,10 @@ async def create_server(step: Step) -> None:
 
 
 def _require_no_disk(step: Step) -> None:
-    """The records may be older than the hosts. A build would take over the volume, and its rollback would delete it."""
+    """Raise ServiceError if a host has the instance's volume already, and Waiting until the hosts have been listed.
+
+    The records may be older than the hosts. A build would take over the volume, and its rollback would delete it.
+    """
     for link in step.holder.tools.pools.links.values():
         if link.inventory is None and program_verbs(link.hypervisor):
             raise Waiting("waiting for the hosts", pause_s=2.0)
@@ -114,8 +136,12 @@ def _require_no_disk(step: Step) -> None:
 
 
 async def change_server(step: Step) -> None:
-    """Disk, flavor and image. None of them needs the guest, so each can be the remedy for one that is down."""
-    record, server = step.record, step.instance.server
+    """Give the server the disk size, flavor and image of the instance's record. Raises Waiting while a task runs.
+
+    None of these needs the guest, so each can be the remedy for one that is down.
+    """
+    record = step.record
+    server = step.instance.server
     assert server is not None
     tasks = [each for each in await step.tasks(server.id) if each.kind in ("resize", "rebuild")]
     step.require_tasks_ended(
@@ -131,30 +157,38 @@ async def change_server(step: Step) -> None:
 
 
 async def grow_volume(step: Step) -> None:
-    record, volume = step.record, step.instance.volume
+    """Extend the volume if it is smaller than the instance's record says. Raises Waiting until that is done."""
+    record = step.record
+    volume = step.instance.volume
     if volume and volume.size_bytes < record.size_bytes:
         extend = ExtendVolume(volume.id, record.project, record.size_bytes)
         await step.run_task(volume.id, "extend", extend, "growing its disk")
 
 
 async def reset_server(step: Step) -> None:
-    """Unless this operation has started or reset it already."""
+    """Reset the server, or resume a suspended one, unless this operation has started or reset it already."""
     if server := step.instance.server:
         action = PowerAction.RESUME if server.state is ServerState.SUSPENDED else PowerAction.RESET
         await step.run_task(server.id, "power", SwitchServer(server.id, server.project, action), "resetting its server")
 
 
 async def start_server(step: Step) -> None:
-    """After a failed change, or a stop by an administrator."""
-    server, stage = step.instance.server, "starting its server"
+    """Start the server if it is stopped, as after a failed change or a stop by an administrator."""
+    server = step.instance.server
+    stage = "starting its server"
     if server and server.state is ServerState.STOPPED:
         step.require_tasks_ended(await step.tasks(server.id), stage)
         await step.run_task(server.id, "power", SwitchServer(server.id, server.project, PowerAction.START), stage)
 
 
 def actual_fields(step: Step) -> dict[str, Any]:
-    """The wanted values that undo a change that has failed."""
-    server, volume = step.instance.server, step.instance.volume
-    fields: dict[str, Any] = {} if step.instance.floating else {"public_network_id": ""}
-    fields |= {"flavor": server.flavor, "flavor_id": "", "image_id": server.image_id} if server else {}
-    return fields | ({"size_bytes": volume.size_bytes} if volume else {})
+    """Return the fields of the record as the instance's parts really have them. Storing them undoes a failed change."""
+    instance = step.instance
+    fields: dict[str, Any] = {}
+    if not instance.floating:
+        fields["public_network_id"] = ""
+    if instance.server:
+        fields.update(flavor=instance.server.flavor, flavor_id="", image_id=instance.server.image_id)
+    if instance.volume:
+        fields["size_bytes"] = instance.volume.size_bytes
+    return fields

@@ -25,20 +25,31 @@ _COPIED: Final = ("project", "engine", "version", "flavor", "size_bytes", "netwo
 
 
 def is_due(record: DatabaseRecord, now_s: float) -> bool:
-    """The first test comes after a day, and so does the next after one that has not passed."""
+    """Tell whether the instance's schedule calls for a test restore now.
+
+    The first test comes after a day, and so does the next after one that has not passed.
+    """
     last = record.last_test
     pause_s = record.test_every_days * DAY_S if last.passed else DAY_S
     return bool(record.test_every_days) and now_s > (last.at_s or record.created_s) + pause_s
 
 
 async def start_if_due(step: Step) -> None:
-    """Scheduled tests run one at a time in the whole cloud."""
-    record, repository, tools = step.record, step.instance.repository, step.holder.tools
+    """Record a scratch instance for a test restore, if a user has asked for one or the schedule does.
+
+    An instance has one test at a time. Scheduled tests run one at a time in the whole cloud.
+    """
+    record = step.record
+    repository = step.instance.repository
+    tools = step.holder.tools
     is_asked = record.test_asked_s > record.last_test.at_s
     is_scheduled = tools.is_time_agreed() and is_due(record, tools.now_s())  # a result in the future delays the next
-    if not (repository and repository.latest_s and (is_asked or is_scheduled)):
+    if not (is_asked or is_scheduled):
         return
-    running = {each.tested_id for each in await step.read(lambda c: store.all_of(c, DatabaseRecord))} - {""}
+    if repository is None or not repository.latest_s:
+        return
+    instances = await step.read(lambda connection: store.all_of(connection, DatabaseRecord))
+    running = {each.tested_id for each in instances if each.tested_id}
     if record.id in running or (running and not is_asked):
         return
     _, moment_s = await step.holder.repositories.moments(repository)
@@ -48,7 +59,8 @@ async def start_if_due(step: Step) -> None:
     )
 
     def add(transaction: TransactionContext) -> None:
-        connection, key = transaction.connection, transaction.new_id()
+        connection = transaction.connection
+        key = transaction.new_id()
         if store.get(connection, DatabaseRecord, record.id, lock=True).last_test != record.last_test:
             return
         try:  # the image that a real restore would get
@@ -66,17 +78,24 @@ async def start_if_due(step: Step) -> None:
 
 
 def check_deadline(step: Step) -> None:
+    """Raise ServiceError if this scratch instance's test has taken more than a day."""
     tools = step.holder.tools
     if tools.is_time_agreed() and tools.now_s() - step.record.created_s > TEST_S_MAX:
         raise ServiceError(ErrorKind.CONFLICT, "it had not ended after a day")
 
 
 async def check_data(step: Step) -> None:
-    """For a scratch instance that runs."""
-    await end(step, True, (await step.run_job(step.record.id, JobKind.CHECK, "reading all tables")).text)
+    """Have a running scratch instance read all its tables, and then end its test as passed. Raises Waiting until then."""
+    job = await step.run_job(step.record.id, JobKind.CHECK, "reading all tables")
+    await end(step, True, job.text)
 
 
 async def end(step: Step, passed: bool | None, text: str) -> None:
+    """Record a test's result in the tested instance, and begin to delete this scratch instance.
+
+    `passed` is None if the test could not be made.
+    """
+
     def work(transaction: TransactionContext) -> None:
         _note_result(transaction, step.record.tested_id, passed, text)
         scratch = store.get(transaction.connection, DatabaseRecord, step.record.id, lock=True)
@@ -86,6 +105,7 @@ async def end(step: Step, passed: bool | None, text: str) -> None:
 
 
 def _note_result(transaction: TransactionContext, instance_id: str, passed: bool | None, text: str) -> None:
+    """Store the result of a test restore in the tested instance's record, if that still exists."""
     if tested := store.find(transaction.connection, DatabaseRecord, instance_id, lock=True):
         result = RestoreTest(at_s=max(transaction.now_s, tested.test_asked_s), passed=passed, text=text)
         store.change(transaction.connection, DatabaseRecord, instance_id, last_test=result)

@@ -36,24 +36,27 @@ _LACKS: Final = {QUOTA: ErrorKind.QUOTA, CAPACITY: ErrorKind.CAPACITY}
 
 
 class Waiting(Exception):
-    """Nobody's: the pass can't go on yet. The next one begins when the task or the guest has news.
+    """The pass can't go on yet, which is nobody's fault. The next one begins when the task or the guest has news.
 
     With `pause_s` it begins after that time instead. `fault` is set if somebody has to act first.
     """
 
     def __init__(self, stage: str, task_id: int = 0, fault: str = "", *, pause_s: float | None = None) -> None:
         super().__init__(stage)
-        self.stage, self.task_id, self.fault, self.pause_s = stage, task_id, fault, pause_s
+        self.stage = stage
+        self.task_id = task_id
+        self.fault = fault
+        self.pause_s = pause_s
 
 
 def is_final(error: ServiceError) -> bool:
-    """Whether repeating the step would not help."""
+    """Tell whether an error is permanent, so that repeating the step would not help."""
     return error.kind not in (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
 
 
 @dataclass(frozen=True)
 class LeaseHolder:
-    """What the holder of the lease works with."""
+    """What a controller works with while it has the databases' lease. `guard` raises ServiceError once that is lost."""
 
     tools: Tools
     secrets: PoolSecrets
@@ -62,6 +65,11 @@ class LeaseHolder:
     guard: Guard
 
     async def commit(self, work: Callable[[TransactionContext], T]) -> T:
+        """Run `work` in a transaction, and return its result.
+
+        Raises ServiceError, and writes nothing, if the lease is lost.
+        """
+
         def guarded(connection: Connection) -> T:
             self.guard(connection)
             return work(TransactionContext(connection, self.tools.now_s(), self.tools.new_id, secrets=self.secrets))
@@ -69,13 +77,15 @@ class LeaseHolder:
         return await self.tools.database.transact(guarded)
 
     async def check_lease(self) -> None:
+        """Raise ServiceError if the lease is lost. Call it before changing anything outside the database."""
         await self.commit(lambda _: None)
 
 
 @dataclass
 class Step:
-    """`status` is None while the guest is silent.
+    """One pass over an instance.
 
+    status     the guest's answer; None while the guest is silent
     waited_s   since the change was asked for, its last task has ended, or the guest has come back or first has data
     silent_s   how much of that time has passed since the guest's last answer
     export     what the earlier passes of a copy have seen of its source
@@ -93,27 +103,31 @@ class Step:
         return self.instance.record
 
     async def read(self, work: Callable[[Connection], T]) -> T:
+        """Return the result of a small read of the controller's database. It does not check the lease."""
         return await self.holder.tools.database.look_up(work)
 
     async def ask(self, request: Request[T]) -> T:
+        """Send a request to the cloud as a member of the instance's project, and return the answer. Raises ServiceError."""
         answer: T = await self.holder.ask(self.record, self.holder.guard, request)
         return answer
 
     async def call(self, call: GuestCall[T]) -> T:
-        """Change something in the guest."""
+        """Check the lease, send the guest a call that changes something, and return its answer. Raises ServiceError."""
         await self.holder.check_lease()
         return await call_guest(self.holder.tools.pools, self.instance.server, call)
 
     async def note(self, **facts: Any) -> None:
-        """Record what is true whatever has been asked for since."""
+        """Store fields of the instance's record that are true whatever has been asked for since. `record` follows."""
+
+        def work(transaction: TransactionContext) -> None:
+            store.change(transaction.connection, DatabaseRecord, self.record.id, **facts)
+
         if any(getattr(self.record, name) != value for name, value in facts.items()):
-            await self.holder.commit(
-                lambda each: store.change(each.connection, DatabaseRecord, self.record.id, **facts)
-            )
+            await self.holder.commit(work)
             self.instance = replace(self.instance, record=replace(self.record, **facts))
 
     async def record_progress(self, **changes: Any) -> None:
-        """Record how the present change is doing, unless a request has replaced it."""
+        """Store how the present change is doing, such as its stage or fault, unless a newer request has replaced it."""
 
         def work(transaction: TransactionContext) -> None:
             now = store.find(transaction.connection, DatabaseRecord, self.record.id, lock=True)
@@ -124,10 +138,15 @@ class Step:
             await self.holder.commit(work)
 
     async def tasks(self, subject: str) -> list[TaskRecord]:
+        """Return the tasks, open or ended, of the server or volume with this id."""
         return await self.read(lambda connection: store.all_of(connection, TaskRecord, subject=subject))
 
     async def run_task(self, subject: str, kind: str, request: Request[Any], stage: str) -> None:
-        """Returns once a task of this kind has succeeded in this operation. It sends the request only if none was made."""
+        """Have a task of this kind run once on `subject` in this operation, and return once it has succeeded.
+
+        `request` starts it, and is sent only if there is no such task yet. Raises Waiting while any task of the subject is
+        open, and ServiceError if this one has failed.
+        """
         tasks = await self.tasks(subject)
         self.require_tasks_ended(tasks, stage)
         if (task := self.own_task(tasks, kind)) is None:
@@ -136,19 +155,28 @@ class Step:
             raise ServiceError(_LACKS.get(task.data.lacks, ErrorKind.CONFLICT), task.error)
 
     def own_task(self, tasks: list[TaskRecord], kind: str) -> TaskRecord | None:
-        own = (each for each in reversed(tasks) if (each.kind, each.data.request) == (kind, self.record.operation_id))
-        return next(own, None)
+        """Return the last of these tasks that has this kind and was started by the instance's present operation."""
+        for task in reversed(tasks):
+            if task.kind == kind and task.data.request == self.record.operation_id:
+                return task
+        return None
 
     @staticmethod
     def require_tasks_ended(tasks: list[TaskRecord], stage: str) -> None:
+        """Raise Waiting for the first of these tasks that is still open. A held task becomes the instance's fault."""
         for task in tasks:
             if task.state is TaskState.OPEN:
                 raise Waiting(stage, task.id, f"task {task.id} is {task.error}" if is_held(task) else "")
 
     async def run_job(self, job_id: str, kind: JobKind, stage: str) -> Job:
-        """Returns once the guest's job is done. Raises ServiceError if it has failed."""
-        job = next((each for each in self.status.jobs if each.id == job_id), None) if self.status else None
-        if job is None and self.status is not None:
+        """Start a job in the guest unless it has that already, and return the job once it is done.
+
+        Raises Waiting until then, also while the guest is silent, and ServiceError if the job has failed.
+        """
+        if self.status is None:
+            raise Waiting(stage)
+        job = next((each for each in self.status.jobs if each.id == job_id), None)
+        if job is None:
             await self.call(StartJob(job_id, kind))
         if job is None or job.state == "running":
             raise Waiting(stage)

@@ -1,6 +1,8 @@
 """The loop of one instance: ask the guest, record what it says, make a pass, and wait for news.
 
-What it keeps in memory only spaces its work out. A new worker needs none of it.
+Invariants:
+- One worker makes an instance's passes, one at a time.
+- What it keeps in memory only spaces its work out. A new worker needs none of it.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ import structlog
 import trio
 from sqlalchemy.exc import DBAPIError
 
+from ringstead_common.waiting import backoff_s
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
 from scheduler.leases.attempts import CAUSE, HELD
 from scheduler.leases.standing import MustBeHeld, NotNow, StandingLease
@@ -45,7 +48,8 @@ RECORD_S: Final = 55.0
 """How often figures and restorable moments are recorded, if nothing else changes."""
 WAIT_S: Final = 15.0
 PAUSE_S_MIN: Final = 0.25
-"""Between two questions, so that a guest can't keep the controller busy."""
+"""The least time between two questions, so that a guest can't keep the controller busy."""
+FIRST_RETRY_S: Final = 0.5
 SILENT_QUESTION_COUNT: Final = 10
 GROW_AT_SHARE: Final = 0.8
 GROW_RETRY_S: Final = 600.0
@@ -59,36 +63,50 @@ log = structlog.get_logger("scheduler.databases")
 
 
 def grown_bytes(record: DatabaseRecord, status: Status) -> int:
-    """The size that the disk should have: a quarter more when it fills up. Pure."""
-    if used_share(record) < GROW_AT_SHARE or status.disk_bytes < record.size_bytes:
+    """Return the size that the disk should have: a quarter more when it fills up, within the instance's limit. Pure."""
+    is_still_growing = status.disk_bytes < record.size_bytes
+    if used_share(record) < GROW_AT_SHARE or is_still_growing:
         return record.size_bytes
-    return max(record.size_bytes, min(math.ceil(record.size_bytes * 1.25 / GIB) * GIB, record.size_bytes_max))
+    larger_bytes = math.ceil(record.size_bytes * 1.25 / GIB) * GIB
+    return max(record.size_bytes, min(larger_bytes, record.size_bytes_max))
 
 
 def report_of(before: DatabaseReport, status: Status | None, error: str, now_s: float) -> DatabaseReport:
-    """A silent guest keeps its figures. Pure."""
+    """Return the report that follows from a guest's status. Pure.
+
+    A silent guest has no status. Its report keeps the figures of `before`, and has `error` and an empty phase.
+    """
     phase = str(status.phase) if status else ""
-    since_s = before.since_s if before.at_s and phase == before.phase else now_s
-    report = replace(before, at_s=now_s, phase=phase, since_s=since_s, error=status.error if status else error)
+    is_same_phase = before.at_s and phase == before.phase
+    since_s = before.since_s if is_same_phase else now_s
     if status is None:
-        return report
-    copied = ("version", "needs_restart", "has_root", "capacity_bytes", "used_bytes", "data_bytes", "connection_count")
+        return replace(before, at_s=now_s, phase=phase, since_s=since_s, error=error)
     newest = sorted(status.backups, key=lambda each: each.ended_s)[-BASE_BACKUPS_MAX:]
+    base_backups = [BaseBackup(is_full=b.is_full, ended_s=b.ended_s, stored_bytes=b.stored_bytes) for b in newest]
+    valid_holes = [each for each in status.holes[-HOLES_MAX:] if each.first_s <= each.last_s]
+    holes = [RangeHole(first_s=each.first_s, last_s=each.last_s, reason=each.reason) for each in valid_holes]
     return replace(
-        report,
-        base_backups=tuple(
-            BaseBackup(is_full=b.is_full, ended_s=b.ended_s, stored_bytes=b.stored_bytes) for b in newest
-        ),
-        holes=tuple(
-            RangeHole(first_s=each.first_s, last_s=each.last_s, reason=each.reason)
-            for each in status.holes[-HOLES_MAX:]
-            if each.first_s <= each.last_s
-        ),
-        **{name: getattr(status, name) for name in (*copied, "archive_error", "backup_error")},
+        before,
+        at_s=now_s,
+        phase=phase,
+        since_s=since_s,
+        error=status.error,
+        version=status.version,
+        needs_restart=status.needs_restart,
+        has_root=status.has_root,
+        capacity_bytes=status.capacity_bytes,
+        used_bytes=status.used_bytes,
+        data_bytes=status.data_bytes,
+        connection_count=status.connection_count,
+        archive_error=status.archive_error,
+        backup_error=status.backup_error,
+        base_backups=tuple(base_backups),
+        holes=tuple(holes),
     )
 
 
 def _urgent_fields(report: DatabaseReport) -> tuple[object, ...]:
+    """Return the fields of a report whose change is stored at once. The others wait for `RECORD_S`."""
     return report.phase, report.version, report.needs_restart, report.has_root, report.capacity_bytes, report.holes
 
 
@@ -126,17 +144,19 @@ class Worker:
             self._woken.set()
 
     async def run(self) -> None:
-        """Until the instance is gone."""
-        status, waiting = None, None
+        """Make passes, with waits between them, until the instance's record is gone. An error only delays the next pass."""
+        status = None
         while True:
-            self._woken, began_s = trio.Event(), trio.current_time()
+            self._woken = trio.Event()
+            began_s = trio.current_time()
             try:
                 instance = await self._holder.tools.database.look_up(lambda each: find_instance(each, self._id))
                 if instance is None:
                     return
                 step = Step(self._holder, instance, export=self._export)
                 waiting = await self._attempt(step, status)
-                self.error, status = None, await self._wait(step, waiting, began_s)
+                status = await self._wait(step, waiting, began_s)
+                self.error = None
             except Exception as error:
                 if not isinstance(error, ServiceError | SchedulerError | DBAPIError | NotNow):
                     self.error = error
@@ -146,7 +166,10 @@ class Worker:
                     await self._woken.wait()
 
     async def _attempt(self, step: Step, fresh: Status | None) -> Waiting | None:
-        """Make a pass, unless controllers keep dying in this instance's passes. Any new request ends the hold."""
+        """Make a pass, and return what it waits for. A failed or held instance gets none.
+
+        If controllers keep dying in this instance's passes, hold it instead. Any new request ends the hold.
+        """
         record = step.record
         if record.state is DatabaseState.ERROR or is_held(record):
             return None
@@ -162,11 +185,16 @@ class Worker:
         return None
 
     async def _pass(self, step: Step, fresh: Status | None) -> Waiting | None:
-        """Returns what it waits for; None if there is nothing to do."""
+        """Observe the guest, do the upkeep, and carry the instance's change forward.
+
+        Returns what the instance waits for; None if there is nothing to do. `fresh` is a status that the last wait has
+        brought.
+        """
         record = step.record
         await self._observe(step, fresh)
         is_backing_up = False
-        if step.record.has_data and not record.tested_id and record.state is not DatabaseState.DELETING:
+        is_in_service = not record.tested_id and record.state is not DatabaseState.DELETING
+        if is_in_service and step.record.has_data:
             with suppress(ServiceError):  # the problems of the instance show what stays undone
                 is_backing_up = await self._maintain(step)
         is_settled = record.applied_generation == record.generation
@@ -186,6 +214,10 @@ class Worker:
         return Waiting("") if is_backing_up else None
 
     async def _change(self, step: Step, is_settled: bool) -> None:
+        """Delete or converge the instance, and record the end of its change or test restore.
+
+        Raises Waiting, ServiceError.
+        """
         record = step.record
         if record.state is DatabaseState.DELETING:
             await delete(step, self._grants)
@@ -201,15 +233,21 @@ class Worker:
             )
 
     async def _fail(self, step: Step, error: Exception) -> Waiting | None:
-        """Repeat the step later, or end the change."""
-        record, fault = step.record, str(error)
-        if record.state is DatabaseState.DELETING or (isinstance(error, ServiceError) and not is_final(error)):
+        """Handle the error of a change: return a pause before the next try, or end the change as failed and return None.
+
+        A deletion is always tried again. An instance that has data stays active, and its record goes back to what it has.
+        """
+        record = step.record
+        fault = str(error)
+        is_transient = isinstance(error, ServiceError) and not is_final(error)
+        if is_transient or record.state is DatabaseState.DELETING:
             self._failure_count += 1
             await step.record_progress(fault=fault if self._failure_count > 2 else record.fault)
-            return Waiting(record.stage, pause_s=min(POLL_S, 2.0 ** (min(self._failure_count, 9) - 2)))
+            return Waiting(record.stage, pause_s=backoff_s(self._failure_count, FIRST_RETRY_S, POLL_S))
         if record.tested_id:
             has_no_room = isinstance(error, ServiceError) and error.kind in (ErrorKind.QUOTA, ErrorKind.CAPACITY)
-            await restore_tests.end(step, None if has_no_room or step.instance.server is None else False, fault)
+            is_untested = has_no_room or step.instance.server is None
+            await restore_tests.end(step, None if is_untested else False, fault)
         elif record.has_data:
             ended = {"state": DatabaseState.ACTIVE, "applied_generation": record.generation, "stage": ""}
             await step.record_progress(fault=fault, **ended, **parts.actual_fields(step))
@@ -218,46 +256,75 @@ class Worker:
         return None
 
     async def _observe(self, step: Step, fresh: Status | None) -> None:
-        tools, server, error = self._holder.tools, step.instance.server, ""
-        is_new, self._generation = step.record.generation != self._generation, step.record.generation
-        if is_new or server is None or server.state is ServerState.BUILDING:
+        """Put the guest's status and the times waited into `step`, and store the instance's report when that is due.
+
+        The guest is asked unless `fresh` has its status and no request has come since.
+        """
+        tools = self._holder.tools
+        server = step.instance.server
+        has_new_request = step.record.generation != self._generation
+        self._generation = step.record.generation
+        if has_new_request or server is None or server.state is ServerState.BUILDING:
             self._began_s = trio.current_time()
         if server is None:
             return
+        error = ""
         try:
             question = ReadStatus(now_s=tools.now_s() if tools.is_time_agreed() else 0.0)
-            step.status = fresh if fresh and not is_new else await call_guest(tools.pools, server, question)
+            if fresh and not has_new_request:
+                step.status = fresh
+            else:
+                step.status = await call_guest(tools.pools, server, question)
             self._heard_s = trio.current_time()
-            if not step.record.report.phase or (step.status.has_data and not step.record.has_data):  # progress
+            has_come_back = not step.record.report.phase
+            has_first_data = step.status.has_data and not step.record.has_data
+            if has_come_back or has_first_data:
                 self._began_s = self._heard_s
         except ServiceError as failure:
             error = str(failure)
         step.waited_s = trio.current_time() - self._began_s
         step.silent_s = min(step.waited_s, trio.current_time() - self._heard_s)
-        before, has_data = step.record.report, step.record.has_data or bool(step.status and step.status.has_data)
+
+        has_data = step.record.has_data or bool(step.status and step.status.has_data)
+        before = step.record.report
         report = report_of(before, step.status, error, tools.now_s())
-        if _urgent_fields(report) != _urgent_fields(before) or not 0 <= report.at_s - before.at_s < RECORD_S:
-            await step.note(report=report, has_data=has_data)
-        else:
+        is_recent = 0 <= report.at_s - before.at_s < RECORD_S
+        if is_recent and _urgent_fields(report) == _urgent_fields(before):
             await step.note(has_data=has_data)
+        else:
+            await step.note(report=report, has_data=has_data)
 
     async def _maintain(self, step: Step) -> bool:
-        """What goes on beside changes. Returns whether a named backup is being taken."""
-        record, status, repository = step.record, step.status, step.instance.repository
+        """Do the upkeep that goes on beside changes: disk growth, restorable moments, metrics, test restores and backups.
+
+        Returns whether a backup is awaited: a named one, or the instance's first.
+        """
+        record = step.record
+        status = step.status
+        repository = step.instance.repository
         latest_s = repository.latest_s if repository else 0.0
         try:
-            if status and (size_bytes := grown_bytes(record, status)) > record.size_bytes:
+            size_bytes = grown_bytes(record, status) if status else record.size_bytes
+            if size_bytes > record.size_bytes:
                 await self._grow(step, size_bytes)
-            if repository and (not latest_s or trio.current_time() - self._recorded_s >= RECORD_S):
-                latest_s, self._recorded_s = await backups.read_moments(self._holder, repository), trio.current_time()
+            is_read_due = not latest_s or trio.current_time() - self._recorded_s >= RECORD_S
+            if repository and is_read_due:
+                latest_s = await backups.read_moments(self._holder, repository)
+                self._recorded_s = trio.current_time()
         finally:
             if status:
-                self._on_status(record, status, max(0.0, self._holder.tools.now_s() - latest_s) if latest_s else None)
+                lag_s = max(0.0, self._holder.tools.now_s() - latest_s) if latest_s else None
+                self._on_status(record, status, lag_s)
         await restore_tests.start_if_due(step)
         has_no_backup = status is not None and not latest_s and not status.backup_error
         return await backups.take_backups(step) or has_no_backup
 
     async def _grow(self, step: Step, size_bytes: int) -> None:
+        """Ask for a disk of `size_bytes`, unless another change is under way.
+
+        With a fault, ask only every `GROW_RETRY_S`.
+        """
+
         def work(transaction: TransactionContext) -> None:
             now = store.get(transaction.connection, DatabaseRecord, self._id, lock=True)
             if now.generation == now.applied_generation == step.record.generation:
@@ -268,14 +335,19 @@ class Worker:
             await self._holder.commit(work)
 
     async def _wait(self, step: Step, waiting: Waiting | None, began_s: float) -> Status | None:
-        """Until there may be something to do. Returns the guest's status if that is what has changed."""
+        """Wait until there may be something to do: a pause has passed, a task or the guest has news, or a request has come.
+
+        Returns the guest's status if that has ended the wait.
+        """
         status = None
 
         async def news() -> None:
             nonlocal status
-            if waiting is None or waiting.pause_s is not None:
+            if waiting is None:
                 is_down = step.record.has_data and step.status is None
-                await trio.sleep((POLL_S / 6 if is_down else POLL_S) if waiting is None else waiting.pause_s or 0)
+                await trio.sleep(POLL_S / 6 if is_down else POLL_S)
+            elif waiting.pause_s is not None:
+                await trio.sleep(waiting.pause_s)
             elif waiting.task_id:
                 await step.ask(WaitForTask(waiting.task_id, WAIT_S, step.record.project))
                 self._began_s = trio.current_time()
@@ -290,12 +362,24 @@ class Worker:
         return status
 
     async def _await_guest(self, step: Step, began_s: float) -> Status | None:
-        """Its next status. A silent guest is asked several times, because that costs less than a pass."""
-        question, status = ReadStatus(step.status.token, WAIT_S) if step.status else ReadStatus(), None
-        for _ in range(1 if step.status else SILENT_QUESTION_COUNT):
+        """Wait for the guest's next status, and return it; None if the guest does not answer.
+
+        A silent guest is asked several times, because that costs less than a pass. The pauses grow with its silence.
+        """
+        if step.status:
+            question = ReadStatus(step.status.token, WAIT_S)
+            question_count = 1
+        else:
+            question = ReadStatus()
+            question_count = SILENT_QUESTION_COUNT
+        pause_s = min(max(PAUSE_S_MIN, step.silent_s / 200), WAIT_S)
+        next_question_s = began_s
+        status = None
+        for _ in range(question_count):
             with suppress(ServiceError):
                 status = await call_guest(self._holder.tools.pools, step.instance.server, question)
-            await trio.sleep_until(began_s := began_s + min(max(PAUSE_S_MIN, step.silent_s / 200), WAIT_S))
+            next_question_s += pause_s
+            await trio.sleep_until(next_question_s)
             if status:
                 break
         return status
