@@ -26,15 +26,21 @@ TURN_S: Final = 5.0
 
 
 class Turns:
-    """A project has only a few places in the common queue, so the others wait for no more than these."""
+    """Limits how many do something at once: in all, and in each project.
+
+    A project has only a few places in the common queue, so the others wait for no more than these.
+    """
 
     def __init__(self, count_max: int = REQUESTS_MAX, project_count_max: int = PROJECT_REQUESTS_MAX) -> None:
-        self._all, self._project_count_max = trio.Semaphore(count_max), project_count_max
+        self._all = trio.Semaphore(count_max)
+        self._project_count_max = project_count_max
         self._projects: WeakValueDictionary[str, trio.Semaphore] = WeakValueDictionary()
 
     @asynccontextmanager
     async def take(self, project: str) -> AsyncIterator[None]:
-        async with self._projects.setdefault(project, trio.Semaphore(self._project_count_max)), self._all:
+        """Wait for one of the project's places and then for a common one, and hold both during the block."""
+        own = self._projects.setdefault(project, trio.Semaphore(self._project_count_max))
+        async with own, self._all:
             yield
 
 
@@ -42,13 +48,22 @@ class Access:
     """The requests of one operation. `log_in` looks up its user's present rights, or raises ServiceError."""
 
     def __init__(self, project: str, log_in: Callable[[], Awaitable[Ask]], turns: Turns, nursery: trio.Nursery) -> None:
-        self._project, self.log_in, self._turns, self._nursery = project, log_in, turns, nursery
+        self._project = project
+        self.log_in = log_in
+        self._turns = turns
+        self._nursery = nursery
         self._in_flight: dict[trio.Event, str] = {}
 
     async def ask(self, resource_id: str, request: Request[Any]) -> Any:
+        """Send a resource's request with the user's present rights, and return the answer. Raises ServiceError.
+
+        It waits for its turn, unless it only waits for a task. A change runs to its end even if this call is cancelled.
+        """
         if isinstance(request, WaitForTask):
-            return await (await self.log_in())(request)
-        ended, results = trio.Event(), []
+            ask = await self.log_in()
+            return await ask(request)
+        ended = trio.Event()
+        results = []
 
         async def send(ask: Ask) -> None:
             try:

@@ -39,8 +39,11 @@ class Binding:
 
     @property
     def has_room(self) -> bool:
-        first, *_ = running = list(self._others)
-        return first is self or sum(each.size_bytes for each in running if each is not self) <= PROJECT_BYTES_MAX
+        """Whether this operation may bind more: it is its project's oldest, or the others hold little enough."""
+        running = list(self._others)  # a thread may call this while the loop changes the list
+        if running[0] is self:
+            return True
+        return sum(each.size_bytes for each in running if each is not self) <= PROJECT_BYTES_MAX
 
     def hold(self, library: Library[Any]) -> None:
         """Count a bound template until the operation ends. Raises ServiceError, BUSY, if there is no room."""
@@ -55,11 +58,10 @@ class Binding:
         return bind()
 
     def _require_room(self) -> None:
+        """Raise ServiceError, BUSY, if the project's other operations hold too much memory."""
         if not self.has_room:
-            limit = f"{PROJECT_BYTES_MAX // MIB} MiB"
-            raise ServiceError(
-                ErrorKind.BUSY, f"the project's other stacks in progress hold more than {limit} of values"
-            )
+            message = f"the project's other stacks in progress hold more than {PROJECT_BYTES_MAX // MIB} MiB of values"
+            raise ServiceError(ErrorKind.BUSY, message)
 
 
 class Bindings:
@@ -70,8 +72,10 @@ class Bindings:
 
     @contextmanager
     def operation(self, project: str) -> Iterator[Binding]:
+        """Count an operation of the project during the block, and yield the `Binding` that holds its templates."""
         running = self._projects.setdefault(project, [])
-        running.append(binding := Binding(running))
+        binding = Binding(running)
+        running.append(binding)
         try:
             yield binding
         finally:

@@ -42,6 +42,7 @@ class Computing:
         self._turn_end_s = 0.0
 
     def of(self, project: str) -> Compute:
+        """Return `compute` for the work of one project."""
         return partial(self.compute, project=project)
 
     async def load_types(self) -> None:
@@ -50,7 +51,10 @@ class Computing:
             await trio.to_thread.run_sync(resource_types)
 
     async def compute(self, work: Callable[[], T], /, project: str) -> T:
-        """Run work that calls `pace`. Raises what it raises, and RequestError if it takes too long."""
+        """Return the result of work that calls `pace`. It runs in the loop if it is brief, and otherwise in a thread.
+
+        Raises what the work raises, and RequestError if it takes too long.
+        """
         try:
             return await self._try_in_loop(work, project)
         except Overrun:
@@ -59,7 +63,10 @@ class Computing:
             return await trio.to_thread.run_sync(with_rests, work, _rest)
 
     async def parse(self, function: Callable[..., T], *arguments: object, project: str, what: str) -> T:
-        """Call a module-level function that calls `pace`. Raises as `run_parser` does."""
+        """Return the result of a module-level function that calls `pace`. Raises as `run_parser` does.
+
+        It runs in the loop if it is brief, and otherwise in a worker process.
+        """
         await self.load_types()
         try:
             return await self._try_in_loop(partial(function, *arguments), project)
@@ -68,6 +75,7 @@ class Computing:
         return await run_parser(function, *arguments, project=project, what=what, result_bytes_max=RESULT_BYTES_MAX)
 
     async def _try_in_loop(self, work: Callable[[], T], project: str) -> T:
+        """Run work in the event loop, in the project's turn, and return its result. Raises Overrun if it is not brief."""
         if not has_parser_pool():
             return work()  # a simulation must not depend on a real clock
         if time.monotonic() > self._turn_end_s:

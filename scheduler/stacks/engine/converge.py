@@ -41,7 +41,10 @@ ROW_COUNT_MAX: Final = 12_000
 
 
 async def converge(run: Run, level: Level, source_id: str, grace_s: float = GRACE_S) -> None:
-    """Raises ResourceFailed."""
+    """Keep, create, update or replace each resource of one root or nested stack, in the order of their dependencies.
+
+    It deletes no leftovers, but notes the wanted names in `run.wanted` for `clean_up`. Raises ResourceFailed.
+    """
     definitions = level.scope.resources
     changes = {}
     for index, name in enumerate(definitions, 1):
@@ -59,12 +62,15 @@ class Change:
     """The work on one name of a template. `node` is the creation that it concerns at the moment."""
 
     def __init__(self, run: Run, level: Level, name: str, source_id: str) -> None:
-        self.run, self.level, self.name, self.source_id = run, level, name, source_id
-        self._journal, self._definition = run.journal, level.scope.resources[name]
-        self._type, self._external_id = (
-            self._definition.type or NESTED_TEMPLATE,
-            str(self._definition.external_id or ""),
-        )
+        """Find the current row of this name, or add one."""
+        self.run = run
+        self.level = level
+        self.name = name
+        self.source_id = source_id
+        self._journal = run.journal
+        self._definition = level.scope.resources[name]
+        self._type = self._definition.type or NESTED_TEMPLATE
+        self._external_id = str(self._definition.external_id or "")
         node = run.tree.current(level.stack_id, name)
         if node and node.state.phase == "new" and node.record.kind != self._type.name:
             self._journal.remove(node)
@@ -72,6 +78,7 @@ class Change:
         self.wanted = Evaluated({}, {}, {})
 
     async def apply(self) -> None:
+        """Bring the resource to the state that its template wants. A failure is recorded, and raised as StepFailed."""
         try:
             await self._apply()
         except Exception as error:
@@ -81,12 +88,13 @@ class Change:
             raise self.run.failure(self.node, action, error, self._redact) from None
 
     async def update_alone(self) -> None:
-        """For a signal: update it with the properties that it has."""
+        """Update only this resource, with the properties that it has, because a signal has asked for that."""
         self.wanted = recorded_values(self.node)
         await self._perform(UPDATE)
         self._journal.set_status(self.node, UPDATE, COMPLETE)
 
     async def _apply(self) -> None:
+        """Evaluate the resource's properties, decide whether to create, replace, update or keep it, and do so."""
         run = self.run
         if set(self.node.state.hooks) != self._definition.hooks:
             self._journal.set_state(self.node, hooks=sorted(self._definition.hooks))
@@ -101,26 +109,40 @@ class Change:
         chosen = choose(self._type, self._creations(), self.wanted.properties, self._external_id, undone=undone)
         if chosen is None:
             return await self._create()
-        node, decision = chosen[0], self._allowed_decision(*chosen)
+        node, decision = chosen
+        decision = self._allowed_decision(node, decision)
         if decision.action == "replace":
             return await self._replace()
         await self._make_current(node)
-        return await (self._finish_creation() if node.state.phase != "created" else self._update(decision.changed))
+        if node.state.phase != "created":
+            return await self._finish_creation()
+        return await self._update(decision.changed)
 
     async def _finish_creation(self) -> None:
-        """What an earlier operation has begun may have been changed outside since. A converging update repairs that."""
-        run, node = self.run, self.node
+        """Complete a creation that was interrupted.
+
+        What an earlier operation has begun may have been changed outside since. A converging update repairs that too.
+        """
+        run = self.run
+        node = self.node
         await self._create()
-        if run.has_created(node) or node.is_nested or not run.tree.stack.converges or run.is_unattended:
+        is_converging = run.tree.stack.converges and not run.is_unattended
+        if not is_converging or run.has_created(node) or node.is_nested:
             return
         await inspect(run, node)
         chosen = choose(self._type, [node], self.wanted.properties, self._external_id)
-        if chosen and chosen[1].action == "update":
+        if chosen is None:
+            return
+        _, decision = chosen
+        if decision.action == "update":
             await run.pause_at(node, "pre-update")
-            await self._update(self._allowed_decision(*chosen).changed)
+            await self._update(self._allowed_decision(node, decision).changed)
 
     def _take_over_renamed(self) -> None:
-        """An equal link that has left the template is this one. Deleting it at the end would undo both."""
+        """Adopt the row of an equal link that has left the template, because this one is that link under a new name.
+
+        Otherwise deleting the old one at the end would undo both.
+        """
         for old in self.level.dropped:
             is_whole = old.state.phase == "created" and old.record.is_current and not old.state.external_id
             if is_whole and old.record.kind == self._type.name and old.properties == self.wanted.properties:
@@ -131,14 +153,20 @@ class Change:
                 return
 
     def _allowed_decision(self, node: Node, decision: Decision) -> Decision:
-        if not (decision.changed or decision.reason) and (self.run.has_created(node) or self.run.is_rollback):
-            return Decision("keep")  # a type that every update replaces is replaced only once
+        """Return the decision to act on. Raises Refused if `restricted_actions` forbid it, except in a rollback.
+
+        A type that every update replaces is kept if this operation has created it already, or is rolled back.
+        """
+        has_cause = decision.changed or decision.reason
+        if not has_cause and (self.run.has_created(node) or self.run.is_rollback):
+            return Decision("keep")
         is_restricted = decision.action in self._definition.restricted_actions and node.state.phase == "created"
         if is_restricted and not self.run.is_rollback:
             raise Refused(f"{decision.action} is restricted for resource.")
         return decision
 
     async def _replace(self) -> None:
+        """Create a replacement, and leave the old resource for `clean_up`. Raises Refused if its data needs consent."""
         old = self._creations()
         for each in old:
             await self.run.require_consent(each)
@@ -148,7 +176,7 @@ class Change:
         await self._create()
 
     async def _make_current(self, node: Node) -> None:
-        """It may be an earlier creation, whose replacement is no longer wanted."""
+        """Make this creation the current one, as when a replacement is rolled back, and reclaim what it gave up."""
         if node is not self.node:
             await self.run.require_consent(self.node)
             self._journal.set_columns(self.node, is_current=False)
@@ -161,7 +189,10 @@ class Change:
             self._journal.set_state(node, is_released=False)
 
     async def _release_other_creations(self) -> None:
-        """Have the other creations give up what this one needs. Nothing uses an unfinished one, so it goes at once."""
+        """Have the other creations of this name give up what this one needs, such as an address.
+
+        Nothing uses an unfinished one, so it is deleted at once.
+        """
         for other in (each for each in self._creations() if each is not self.node):
             if other.state.phase != "created":
                 await remove(self.run, other)
@@ -172,6 +203,10 @@ class Change:
                 await self.run.attempt(other, release, self._redact)
 
     async def _create(self) -> None:
+        """Create the current node's resource in the cloud, with its hooks, and record it.
+
+        It also finishes a begun creation.
+        """
         node = self.node
         await self.run.pause_at(node, "pre-create")
         await self._release_other_creations()
@@ -184,7 +219,8 @@ class Change:
                 # Release 0.4 would take a kept row for a leftover, and delete it.
                 keeps_data=self._type.is_scaling_group and self.run.tools.has_format_5(),
             )
-        if (self._type is NESTED_TEMPLATE or self._type.member_property) and not self._external_id:
+        has_nested_stack = self._type is NESTED_TEMPLATE or self._type.member_property
+        if has_nested_stack and not self._external_id:
             self._journal.set_columns(node, nested_name=self.run.tree.default_name(node.record))
             self._journal.set_state(node, physical_id=node.id)
         self._record_wanted()
@@ -199,14 +235,19 @@ class Change:
         self._journal.set_status(node, CREATE, COMPLETE)
 
     async def _update(self, changed: Set[str]) -> None:
-        node, state = self.node, self.node.state
-        is_reported = node.record.status in (FAILED, IN_PROGRESS) or state.metadata != self.wanted.metadata
-        is_done = self.run.has_created(node) and node.record.source_id == self.source_id and not is_reported
+        """Update the `changed` properties in place, and record the wanted values. A nested stack is walked even without any.
+
+        Raises Refused if that would destroy data without consent.
+        """
+        node = self.node
+        state = node.state
+        needs_status = node.record.status in (FAILED, IN_PROGRESS) or state.metadata != self.wanted.metadata
+        is_done = self.run.has_created(node) and node.record.source_id == self.source_id and not needs_status
         if changed or (node.is_nested and not is_done):
             data = self._type.data_dropped(node.properties, self.wanted.properties, state.secret)
             if data and not self.run.is_rollback and not self.run.may_destroy(node):
                 raise Refused(consent_needed(self.run.tree.path(node), data))
-            is_reported = True
+            needs_status = True
             self._journal.set_state(node, stale=sorted(changed), needs=sorted({*state.needs, *self._needs()}))
             if self._type is NESTED_TEMPLATE:
                 self._record_wanted()
@@ -214,32 +255,39 @@ class Change:
             if not self.run.has_created(node):
                 await self.run.pause_at(node, "post-update")
         self._record_wanted()
-        if is_reported:
+        if needs_status:
             self._journal.set_status(node, UPDATE, COMPLETE)
 
     async def _perform(self, action: str, changed: Set[str] = frozenset()) -> None:
-        node, tree = self.node, self.run.tree
+        """Commit that a creation or update has begun, have the type do it with retries, and record the outcome."""
+        node = self.node
+        tree = self.run.tree
         if (node.record.action, node.record.status) != (action, IN_PROGRESS):
             self._journal.set_status(node, action, IN_PROGRESS)
         await self._journal.commit()
         outcome = await self.run.attempt(node, partial(self._call_type, action, changed), self._redact)
         physical_id = outcome.physical_id or node.state.external_id or node.id
         reference = physical_id if outcome.reference is None else outcome.reference
-        attributes = {**outcome.attributes, **(self._unchanged_attributes(changed) if action == UPDATE else {})}
+        attributes = dict(outcome.attributes)
+        if action == UPDATE:
+            attributes.update(self._unchanged_attributes(changed))
         self._journal.set_state(node, attributes=attributes, physical_id=physical_id, reference=reference)
         if self._type is not NESTED_TEMPLATE and not self._external_id:
-            self._journal.set_columns(
-                node, reference_digest=reference_digest(tree.secrets, tree.stack.project, reference)
-            )
+            digest = reference_digest(tree.secrets, tree.stack.project, reference)
+            self._journal.set_columns(node, reference_digest=digest)
 
     def _unchanged_attributes(self, changed: Set[str]) -> Values:
-        """Those that a plan takes as unchanged. Newer values could change resources that it has not shown."""
+        """Return the recorded attributes that a plan takes as unchanged by this update.
+
+        They keep their values, because newer ones could change resources that the plan has not shown.
+        """
         if self.node.is_nested or self._type.predict(self.wanted.properties):
             return {}
         affected = self._type.affected_attributes(changed)
         return {name: each for name, each in self.node.state.attributes.items() if name not in affected}
 
     async def _call_type(self, action: str, changed: Set[str]) -> Outcome:
+        """Make one try at a creation or update, and return the outcome. An external resource is only looked up."""
         recorded = self.run.resource(self.node)
         if self._external_id:
             if found := await self._type.observe(recorded, Outcome(physical_id=self._external_id)):
@@ -250,22 +298,27 @@ class Change:
         step = ChangingStep(self)
         if self._type.member_property:
             step.template_digest = await self.run.compute(partial(template_digest, self.level.scope, self.name))
-        return await (
-            self._type.create(step) if action == CREATE else self._type.update(step, recorded.properties, changed)
-        )
+        if action == CREATE:
+            return await self._type.create(step)
+        return await self._type.update(step, recorded.properties, changed)
 
     async def _converge_template(self) -> Outcome:
-        run, node = self.run, self.node
-        scope = await run.nested_scope(
-            partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id))
-        )
-        await converge(run, inner := Level(run.tree, scope, node.id), self.source_id)
+        """Converge the nested template that this resource is, and return its outputs as the resource's attributes."""
+        run = self.run
+        node = self.node
+        bind = partial(self.level.scope.child, self.name, self.wanted, run.tree.identity(node.id))
+        scope = await run.nested_scope(bind)
+        inner = Level(run.tree, scope, node.id)
+        await converge(run, inner, self.source_id)
         attributes, errors = await run.compute(partial(scope.as_attributes, inner))
         self._journal.set_state(node, output_errors=errors)
         return Outcome(attributes, reference=attributes.get("OS::stack_id"))
 
     def _record_wanted(self) -> None:
-        node, definition, needs = self.node, self._definition, self._needs()
+        """Put the template's properties, policies and dependencies into the node's row, which is then no longer stale."""
+        node = self.node
+        definition = self._definition
+        needs = self._needs()
         earlier = {*node.state.needs, *node.state.needed} - set(needs)
         self._journal.set_columns(node, type=definition.type_name, source_id=self.source_id)
         self._journal.set_state(
@@ -285,24 +338,37 @@ class Change:
         )
 
     def _add_node(self) -> Node:
-        tools, tree, definition = self.run.tools, self.run.tree, self._definition
+        """Add and return the row of a new creation of this name. Raises ResourceFailed if the stack has too many."""
+        tools = self.run.tools
+        tree = self.run.tree
+        definition = self._definition
         if len(tree.nodes) >= ROW_COUNT_MAX:
             raise ResourceFailed(f"a stack holds at most {ROW_COUNT_MAX} resources, with the replaced ones; split it")
-        names = (tools.new_id(), tree.stack.id, self.level.stack_id, self.name, definition.type_name, self._type.name)
-        record = StackResourceRecord(*names, tools.now_s(), source_id=self.source_id)
-        self._journal.add(
-            node := Node(record, State(requires=sorted(definition.depends_on), hooks=sorted(definition.hooks)))
+        record = StackResourceRecord(
+            id=tools.new_id(),
+            root_id=tree.stack.id,
+            stack_id=self.level.stack_id,
+            name=self.name,
+            type=definition.type_name,
+            kind=self._type.name,
+            created_s=tools.now_s(),
+            source_id=self.source_id,
         )
+        node = Node(record, State(requires=sorted(definition.depends_on), hooks=sorted(definition.hooks)))
+        self._journal.add(node)
         return node
 
     def _creations(self) -> list[Node]:
+        """Return the nodes of this name: the current one, and the replaced ones that are not deleted yet."""
         return self.run.tree.creations(self.level.stack_id, self.name)
 
     def _needs(self) -> list[str]:
+        """Return the sorted ids of the current resources that this one depends on."""
         nodes = (self.run.tree.current(self.level.stack_id, name) for name in self._definition.depends_on)
         return sorted(each.id for each in nodes if each)
 
     def _redact(self, text: str) -> str:
+        """Return the text without the secrets that the template gives this resource."""
         return self.level.scope.redact(text, self.name, self.wanted.properties)
 
 
@@ -311,10 +377,16 @@ class ChangingStep(RunningStep):
 
     def __init__(self, change: Change) -> None:
         super().__init__(change.run, change.node, change.wanted)
-        self.scope, self._source_id = change.level.scope, change.source_id
+        self.scope = change.level.scope
+        self._source_id = change.source_id
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
-        run, given = self.run, {name: each for name, each in members.items() if each is not None}
+        """Converge the group's nested stack to these members, and delete the others. None leaves a member as it is.
+
+        Returns the type and outcome of each member that is complete. Raises ResourceFailed.
+        """
+        run = self.run
+        given = {name: each for name, each in members.items() if each is not None}
         scope = await run.nested_scope(partial(self.scope.group, self.name, given, run.tree.identity(self.id)))
         await converge(run, Level(run.tree, scope, self.id), self._source_id, math.inf)
         run.wanted[self.id] = set(members)

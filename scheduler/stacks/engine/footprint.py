@@ -34,17 +34,22 @@ class Footprint:
         self._first_total = Size()
 
     def set(self, row_id: str, size: Size, texts: Mapping[str, str]) -> None:
-        """Note what a row has now. `texts` are by id."""
+        """Record a row's present size and shared texts, which are by id, and update the total."""
         self.drop(row_id)
         lengths = {text_id: len(text) for text_id, text in texts.items()}
         self._rows[row_id] = size, lengths
-        self.total += size + Size(0, sum(chars for text_id, chars in lengths.items() if not self._uses[text_id]))
+        self.total += size + self._unshared_size(lengths)
         self._uses.update(lengths.keys())
 
     def drop(self, row_id: str) -> None:
+        """Take a row out of the total, with the texts that no other row uses."""
         size, lengths = self._rows.pop(row_id, (Size(), {}))
         self._uses.subtract(lengths.keys())
-        self.total -= size + Size(0, sum(chars for text_id, chars in lengths.items() if not self._uses[text_id]))
+        self.total -= size + self._unshared_size(lengths)
+
+    def _unshared_size(self, lengths: Mapping[str, int]) -> Size:
+        """Return the size of those of these texts that no counted row uses. `lengths` is by the ids of texts."""
+        return Size(0, sum(chars for text_id, chars in lengths.items() if not self._uses[text_id]))
 
     def begin(self) -> None:
         """Take the present sizes as those that the stack may keep."""
@@ -53,9 +58,8 @@ class Footprint:
 
     def check(self, row_id: str, name: str) -> None:
         """Raise ResourceFailed if this row, or the whole stack, has grown beyond its limit."""
-        if row_id in self._rows and _exceeds_limit(
-            self._rows[row_id][0], self._first_rows.get(row_id, Size()), RESOURCE_MAX
-        ):
+        size, _ = self._rows.get(row_id, (Size(), {}))
+        if _exceeds_limit(size, self._first_rows.get(row_id, Size()), RESOURCE_MAX):
             raise ResourceFailed(
                 f"resources.{name}: a resource can store {RESOURCE_MAX} of properties and attributes, "
                 "including those of a group's members; use smaller values, or split it"
@@ -68,5 +72,6 @@ class Footprint:
 
 
 def _exceeds_limit(size: Size, first: Size, limit: Size) -> bool:
+    """Tell whether `size` is above the limit, and also more than `SLACK` above the `first` size."""
     kept = first + SLACK
     return size.exceeds(Size(max(limit.items, kept.items), max(limit.chars, kept.chars)))

@@ -20,8 +20,9 @@ Graph = Mapping[str, Collection[str]]
 
 
 async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, *, grace_s: float = math.inf) -> None:
-    """Raises the first ResourceFailed, once all has ended that does not depend on it.
+    """Call `visit` for each key, in parallel, as soon as the keys before it have succeeded.
 
+    Raises the first ResourceFailed, once all has ended that does not depend on it.
     With `grace_s`, nothing starts after a failure, and the running visits are cancelled after that time.
     After a cancel nothing starts either, but the running visits take their time.
     The walks of one run take turns to start a visit, so that thousands of them don't stall the event loop.
@@ -44,7 +45,9 @@ async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, 
 
     async with trio.open_nursery() as nursery:
         while True:
-            for key in () if failures and grace_s < math.inf else sorter.get_ready():
+            is_stopping = failures and grace_s < math.inf
+            ready = () if is_stopping else sorter.get_ready()
+            for key in ready:
                 async with run.start_lock:
                     nursery.start_soon(visit_one, key)
                 running += 1
@@ -57,6 +60,7 @@ async def walk(graph: Graph, visit: Callable[[str], Awaitable[None]], run: Run, 
 
 
 def reversed_graph(graph: Graph) -> Graph:
+    """Return the graph with every edge turned around, as deletions need it."""
     turned: dict[str, list[str]] = {key: [] for key in graph}
     for key, earlier in paced(graph.items()):
         for each in earlier:
@@ -65,7 +69,10 @@ def reversed_graph(graph: Graph) -> Graph:
 
 
 def merged_graph(firm: Graph, weak: Graph) -> Graph:
-    """The edges of both. Those that several templates have left may form a cycle, which loses a weak edge if it can."""
+    """Return a graph without cycles that has the keys of `firm` and the edges of both.
+
+    Edges that several templates have left may form a cycle. It loses one edge, a weak one if it has any.
+    """
     edges = {key: sorted({*earlier, *weak.get(key, ())}) for key, earlier in paced(firm.items())}
     while True:
         try:
@@ -77,9 +84,12 @@ def merged_graph(firm: Graph, weak: Graph) -> Graph:
 
 
 def _sorter(graph: Graph) -> TopologicalSorter[str]:
-    pace(sum(map(len, graph.values())) * NODE_BYTES)
-    sorter = TopologicalSorter(
-        {key: sorted(each for each in earlier if each in graph) for key, earlier in paced(graph.items())}
-    )
+    """Return a prepared sorter for the graph, without the edges from unknown keys. Raises CycleError."""
+    edge_count = sum(map(len, graph.values()))
+    pace(edge_count * NODE_BYTES)
+    known = {}
+    for key, earlier in paced(graph.items()):
+        known[key] = sorted(each for each in earlier if each in graph)
+    sorter = TopologicalSorter(known)
     sorter.prepare()
     return sorter

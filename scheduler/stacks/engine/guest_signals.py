@@ -30,8 +30,11 @@ _HANDLE: Final = WaitConditionHandle.name
 
 
 async def run(tools: Tools, secrets: PoolSecrets) -> None:
+    """Fetch the guests' signals from the hosts and deliver them, as a periodic job, until cancelled."""
+
     async def fetch() -> None:
-        if (fabric := cluster_fabric(tools.pools)) is None:
+        fabric = cluster_fabric(tools.pools)
+        if fabric is None:
             return
         if await tools.database.look_up(lambda each: store.count_of(each, StackResourceRecord, kind=_HANDLE)):
             await fabric.fetch_signals(partial(_deliver, tools, secrets), FETCH_S)
@@ -40,11 +43,14 @@ async def run(tools: Tools, secrets: PoolSecrets) -> None:
 
 
 async def _deliver(tools: Tools, secrets: PoolSecrets, signal: GuestSignal) -> SignalAnswer:
+    """Check a guest's signal, pass it to its wait condition handle, and return the HTTP answer for the guest."""
+
     def deliver(connection: Connection) -> str:
         if store.get(connection, StackResourceRecord, signal.resource_id).kind != _HANDLE:
             raise RequestError("only a wait condition handle takes signals here; use the API's URL")
         transaction = TransactionContext(connection, tools.now_s(), tools.new_id, secrets=secrets)
-        return signals.deliver_to(transaction, None, signal.resource_id, {**_parse(signal.body), DELIVERY: signal.id})
+        body = {**_parse(signal.body), DELIVERY: signal.id}
+        return signals.deliver_to(transaction, None, signal.resource_id, body)
 
     try:
         signals.check_secret(secrets, signal.resource_id, signal.secret)
@@ -56,6 +62,7 @@ async def _deliver(tools: Tools, secrets: PoolSecrets, signal: GuestSignal) -> S
 
 
 def _parse(body: bytes) -> dict[str, object]:
+    """Return a signal's JSON object; an empty one for an empty body. Raises RequestError for anything else."""
     try:
         parsed = json.loads(body) if body.strip() else {}
     except (ValueError, RecursionError):

@@ -49,6 +49,8 @@ log = structlog.get_logger("scheduler.stacks")
 
 
 class Healer:
+    """The periodic job that checks the members of all scaling groups. One controller does it, under a lease."""
+
     def __init__(
         self,
         controller_name: str,
@@ -60,11 +62,14 @@ class Healer:
         self._lease = StandingLease(HEALING, LEASE_KEY, controller_name, tools)
         self._due_s = 0.0
         self._scopes = scopes
-        self._tools, self._secrets, self._log_in = tools, secrets, log_in
+        self._tools = tools
+        self._secrets = secrets
+        self._log_in = log_in
         self._since_s: dict[tuple[str, int], Mapping[str, float]] = {}
         """By group and the stack's operation: since when each member is unhealthy."""
 
     async def run(self) -> None:
+        """Check the scaling groups from time to time, until cancelled."""
         await self._tools.jobs.repeat("scaling groups", self._run_once, EVERY_S)
 
     async def _run_once(self) -> None:
@@ -72,13 +77,18 @@ class Healer:
         has_groups = await self._tools.database.read_cached(_has_groups)
         if not has_groups or await self._lease.keep() is None:
             self._since_s = {}
-        elif (began_s := trio.current_time()) >= self._due_s:
+            return
+        began_s = trio.current_time()
+        if began_s >= self._due_s:
             await self._check_all()
-            self._due_s = began_s + min((trio.current_time() - began_s) / BUSY_SHARE_MAX, EVERY_S_MAX)
+            busy_s = trio.current_time() - began_s
+            self._due_s = began_s + min(busy_s / BUSY_SHARE_MAX, EVERY_S_MAX)
 
     async def _check_all(self) -> None:
+        """Check the groups of every stack. An unexpected error is raised only after all stacks have had their turn."""
         database = self._tools.database
-        earlier, self._since_s = self._since_s, {}
+        earlier = self._since_s
+        self._since_s = {}
         root_ids = await database.look_up(roots_with_groups)
         failure = None
         for root_id in root_ids:
@@ -102,7 +112,8 @@ class Healer:
             async with self._lease.step(root_id, str(stack.operation), EVERY_S):
                 tree = await self._scopes.tree(self._secrets, stack)
                 async for group in in_turns(tree.nodes.values()):
-                    if group.record.kind == AutoScalingGroup.name and group.is_usable and not group.state.external_id:
+                    is_group = group.record.kind == AutoScalingGroup.name
+                    if is_group and group.is_usable and not group.state.external_id:
                         key = group.id, tree.stack.operation
                         self._since_s[key] = await self._check(tree, group, earlier.get(key, {}))
         except MustBeHeld:
@@ -111,18 +122,26 @@ class Healer:
             return
 
     def _hold(self, seen: StackRecord, connection: Connection) -> None:
+        """Halt a stack whose checks keep killing controllers, unless it has had another operation since it was `seen`."""
         stack = store.get(connection, StackRecord, seen.id, lock=True)
         if stack.operation == seen.operation and _is_watched(stack):
             log.warning("a stack is held", stack=stack.id, reason=CAUSE)
             Operations(connection, self._secrets, stack, self._tools.now_s()).hold()
 
     async def _check(self, tree: Tree, group: Node, earlier: Mapping[str, float]) -> Mapping[str, float]:
-        ask, data = await self._log_in(tree.stack, None), group.data
-        states, now_s = await read_members(tree, group.id, ask), trio.current_time()
+        """Read the health of a group's members, and let the group decide on replacements unless it is being updated.
+
+        Returns since when each unhealthy member has been so, by name. `earlier` is the last check's result.
+        """
+        ask = await self._log_in(tree.stack, None)
+        data = group.data
+        states = await read_members(tree, group.id, ask)
+        now_s = trio.current_time()
         since_s = {name: earlier.get(name, now_s) for name, each in states.items() if each.fault}
         if group.record.update_requests:
             return {name: each for name, each in since_s.items() if states[name].is_created}
-        if since_s or data.get("unhealthy") or data.get("reported") or is_unfinished(data, states):
+        was_unhealthy = data.get("unhealthy") or data.get("reported")
+        if since_s or was_unhealthy or is_unfinished(data, states):
             with_data = {name async for name in in_turns(since_s) if await _holds_data(tree, group, name, ask)}
             down_s = {name: now_s - each for name, each in since_s.items()}
             await self._tools.database.transact(partial(self._decide, tree.stack, group, states, down_s, with_data))
@@ -137,27 +156,38 @@ class Healer:
         with_data: Set[str],
         connection: Connection,
     ) -> None:
+        """Apply the group's rules of healing to its members' states, unless the group is busy or has changed since.
+
+        `down_s` is how long each unhealthy member has been so. Those in `with_data` hold data, and are not replaced.
+        """
         transaction = TransactionContext(connection, self._tools.now_s(), self._tools.new_id, secrets=self._secrets)
         group = SignalledResource(transaction, stack.project, seen.id)
-        if not group.is_busy and (group.tree.stack.operation, group.data) == (stack.operation, seen.data):
+        is_unchanged = group.tree.stack.operation == stack.operation and group.data == seen.data
+        if is_unchanged and not group.is_busy:
             group.commit(heal(group, states, down_s, with_data))
 
 
 def roots_with_groups(connection: Connection) -> list[str]:
-    """The ids of the root stacks that have a scaling group."""
+    """Return the sorted ids of the root stacks that have a scaling group."""
     return sorted(connection.scalars(_WITH_GROUPS))
 
 
 def _has_groups(connection: Connection) -> bool:
+    """Tell whether any stack has a scaling group."""
     return connection.scalar(_WITH_GROUPS.limit(1)) is not None
 
 
 def _is_watched(stack: StackRecord) -> bool:
-    """Whether its groups are checked. After a failed operation, the records may not fit the cloud."""
+    """Tell whether a stack's groups are checked.
+
+    After a failed operation they are not: the records may not fit the cloud.
+    """
     is_settled = stack.status == COMPLETE or (stack.action, stack.status) == (CHECK, FAILED)
     return is_settled and stack.action != SUSPEND and not stack.halt_cause
 
 
 async def _holds_data(tree: Tree, group: Node, name: str, ask: Ask) -> bool:
+    """Tell whether deleting the group's member of this name would destroy data."""
     nodes = [each for member in tree.creations(group.id, name) for each in tree.deleted_with(member)]
-    return any([await each.type.data_at_risk(RecordedResource(tree, each, ask)) async for each in in_turns(nodes)])
+    at_risk = [await each.type.data_at_risk(RecordedResource(tree, each, ask)) async for each in in_turns(nodes)]
+    return any(at_risk)

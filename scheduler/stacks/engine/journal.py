@@ -49,6 +49,8 @@ _RENEW_S: Final = RENEW_SHARE * STACK.length_s
 
 @dataclass
 class _Batch:
+    """The changes of one commit. The dictionaries are by the ids of nodes."""
+
     added: dict[str, StackResourceRecord] = field(default_factory=dict)
     columns: dict[str, dict[str, Any]] = field(default_factory=dict)
     states: dict[str, State] = field(default_factory=dict)
@@ -73,8 +75,12 @@ def renew_lease(tools: Tools, held: StackRecord, connection: Connection) -> Stac
 
 
 class Journal:
+    """Changes a stack's tree in memory at once, and in the database with the next commit. `run` makes the commits."""
+
     def __init__(self, tools: Tools, tree: Tree, compute: Compute) -> None:
-        self._tools, self._tree, self._batch = tools, tree, _Batch()
+        self._tools = tools
+        self._tree = tree
+        self._batch = _Batch()
         self.accepting = trio.CancelScope()
         """For all steps. It is cancelled when their changes take too much room, and `refusal` says why."""
         self.refusal = ""
@@ -93,12 +99,13 @@ class Journal:
         self._unmeasured: dict[str, State] | None = {node.id: node.state for node in tree.nodes.values()}
 
     def add(self, node: Node) -> None:
+        """Add a node to the tree, and its row to the next commit."""
         self._tree.add(node)
         self._pending_batch().added[node.id] = node.record
         self.set_state(node)
 
     def remove(self, node: Node) -> None:
-        """Also the rows that are left in its nested stack."""
+        """Remove a node and its row, with all that is left in its nested stack. Nothing changes in the cloud."""
         for child in self._tree.children(node.id):
             self.remove(child)
         self._tree.remove(node)
@@ -106,20 +113,24 @@ class Journal:
         self._batch.columns.pop(node.id, None)
 
     def move(self, node: Node, stack_id: str, name: str) -> None:
+        """Give a node another name, or move it to another stack of the tree."""
         self._tree.remove(node)
         self.set_columns(node, stack_id=stack_id, name=name)
         self._tree.add(node)
 
     def set_columns(self, node: Node, **changes: Any) -> None:
+        """Change columns of a node's record, which are not sealed."""
         node.record = replace(node.record, **changes)
         self._pending_batch().columns.setdefault(node.id, {}).update(changes)
 
     def set_state(self, node: Node, **changes: Any) -> None:
-        node.state = self._pending_batch().states[node.id] = replace(node.state, **changes)
+        """Change fields of a node's sealed state."""
+        node.state = replace(node.state, **changes)
+        self._pending_batch().states[node.id] = node.state
         self._batch.columns.setdefault(node.id, {})
 
     def set_status(self, node: Node, action: str, status: str, reason: str = "state changed") -> None:
-        """Give it a new status, with an event."""
+        """Give a node a new action and status, with an event."""
         now_s = self._tools.now_s()
         self.set_columns(node, action=action, status=status, reason=plain(reason), updated_s=now_s)
         self._batch.events += events.of_change(self._tree, node, now_s)
@@ -127,13 +138,14 @@ class Journal:
             self.on_progress()
 
     def add_event(self, node: Node, reason: str, action: str = "", status: str = "") -> None:
-        """An event that leaves the status as it is."""
-        action, status = action or node.record.action, status or node.record.status
-        self._pending_batch().events.append(
-            events.of_resource(self._tree, node, action, status, reason, self._tools.now_s())
-        )
+        """Add an event of a node, and leave its status as it is. By default the event has the node's action and status."""
+        action = action or node.record.action
+        status = status or node.record.status
+        event = events.of_resource(self._tree, node, action, status, reason, self._tools.now_s())
+        self._pending_batch().events.append(event)
 
     def write(self, work: Callable[[Connection], object]) -> None:
+        """Have `work` run within the transaction of the next commit."""
         self._pending_batch().extra_writes.append(work)
 
     async def commit(self) -> None:
@@ -141,7 +153,11 @@ class Journal:
         await self._pending_batch().is_committed.wait()
 
     async def run(self, superseded: Callable[[], None]) -> None:
-        """Commit until cancelled. An error of the database ends the work like a crash."""
+        """Commit batches and renew the lease, until cancelled. An error of the database ends the work like a crash.
+
+        It calls `superseded` when another controller or operation has taken over. A batch that is too large cancels
+        `accepting`.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._renew_while_busy)
             try:
@@ -152,11 +168,13 @@ class Journal:
                 self.accepting.cancel()
 
     async def _commit_next(self, superseded: Callable[[], None]) -> None:
+        """Wait for changes, or until the lease needs renewal, and commit the batch. Call `superseded` if that is refused."""
         self._is_waiting = True
         with trio.move_on_after(_RENEW_S):
             await self._batch.is_wanted.wait()
         self._is_waiting = False
-        batch, self._batch = self._batch, _Batch()
+        batch = self._batch
+        self._batch = _Batch()
         if batch.states or batch.removed:
             await self._compute(partial(self._seal, batch))
         if await self._tools.database.transact(partial(self._store, batch)):
@@ -197,22 +215,28 @@ class Journal:
         batch.needs_quota = has_grown or self._tree.stack.status == IN_PROGRESS
 
     def _pending_batch(self) -> _Batch:
+        """Return the batch of the next commit, and tell the writer that there is something to commit."""
         self._batch.is_wanted.set()
         return self._batch
 
     def _store(self, batch: _Batch, connection: Connection) -> bool:
-        if (stack := renew_lease(self._tools, self._tree.stack, connection)) is None:
+        """Renew the lease, and write a batch within the project's quota. Returns False, unwritten, if it is superseded."""
+        stack = renew_lease(self._tools, self._tree.stack, connection)
+        if stack is None:
             return False
         self.has_seen_cancel = stack.status != self._tree.stack.status
-        with within_quota(connection, self._tree.stack.project) if batch.needs_quota else nullcontext():
+        quota = within_quota(connection, self._tree.stack.project) if batch.needs_quota else nullcontext()
+        with quota:
             self._write(batch, connection)
         return True
 
     def _write(self, batch: _Batch, connection: Connection) -> None:
+        """Write a batch's texts, rows, extra writes, removals and events, in this order."""
         sealed = {node_id: each for node_id, each in batch.sealed.items() if node_id in batch.columns}
-        self._sealer.store_texts(
-            connection, {key: text for each in sealed.values() for key, text in each.texts.items()}
-        )
+        texts: dict[str, str] = {}
+        for each in sealed.values():
+            texts.update(each.texts)
+        self._sealer.store_texts(connection, texts)
         for node_id, columns in batch.columns.items():
             if node_id in sealed:
                 columns["sealed"] = sealed[node_id].column

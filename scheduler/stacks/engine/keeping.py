@@ -18,7 +18,10 @@ from scheduler.stacks.state import Node, RecordedResource
 
 
 async def keep_data(run: Run, member: Node) -> None:
-    """Take what must stay out of a member that leaves its group, and allow the loss of what the template gives up."""
+    """Move the resources whose data must stay from a member that leaves its group to the root stack.
+
+    Those whose data the template gives up go into `run.doomed`, so that deleting them needs no consent.
+    """
 
     def data_of(node: Node) -> Awaitable[str]:
         return node.type.data_at_risk(run.resource(node))
@@ -45,6 +48,7 @@ async def keep_data(run: Run, member: Node) -> None:
 
 
 def _move_to_root(run: Run, node: Node, needs: list[str], reason: str) -> None:
+    """Make a node a kept resource of the root stack, under a new name. It is deleted before the ids in `needs`."""
     journal = run.journal
     journal.move(node, run.tree.stack.id, kept_name(run.tree, node))
     journal.set_columns(node, is_current=False, source_id="")
@@ -67,7 +71,7 @@ def forget_adopted(run: Run) -> None:
 
 
 async def is_gone(resource: RecordedResource) -> bool:
-    """Whether a kept resource is known to be deleted."""
+    """Ask the cloud whether a kept resource is deleted. False if the cloud can't tell."""
     node = resource.node
     with suppress(ServiceError):
         return await node.type.observe(resource, node.outcome) is None

@@ -18,7 +18,7 @@ from scheduler.stacks.state import Ask, Node, RecordedResource, Tree
 
 @dataclass
 class _Tracing(Level):
-    """Notes whose attributes are read."""
+    """A `Level` that collects the `names` of the resources whose attributes are read."""
 
     names: set[str] = field(default_factory=set)
 
@@ -28,14 +28,18 @@ class _Tracing(Level):
 
 
 class Observer:
+    """Gives one request the templates of a stack, and its resources' attributes as the cloud has them now."""
+
     def __init__(self, scopes: Scopes, tree: Tree, ask: Ask) -> None:
-        self._scopes, self.tree, self._ask = scopes, tree, ask
+        self._scopes = scopes
+        self.tree = tree
+        self._ask = ask
         self.compute = scopes.computing.of(tree.stack.project)
         self._fresh: set[str] = set()
         self._around: dict[tuple[str, str], Bound] = {}
 
     async def scope_around(self, node: Node) -> Bound:
-        """Raises SchedulerError."""
+        """Return the bound template that defines this resource. Raises SchedulerError."""
         key = node.record.stack_id, node.record.source_id
         if key not in self._around or node.name not in self._around[key].resources:
             root = await self._scopes.root(self.tree, node.record.source_id)
@@ -43,17 +47,21 @@ class Observer:
         return self._around[key]
 
     async def scope_of(self, stack_id: str) -> Bound:
-        """Raises SchedulerError."""
+        """Return the bound template of the root stack or of a nested one. Raises SchedulerError."""
         tree = self.tree
         if stack_id == tree.stack.id:
             return await self._scopes.root(tree, tree.stack.source_id)
         node = tree.nodes[stack_id]
-        return await self.compute(partial(inner_scope, tree, await self.scope_around(node), node, self._members(node)))
+        outer = await self.scope_around(node)
+        return await self.compute(partial(inner_scope, tree, outer, node, self._members(node)))
 
     async def outputs(
         self, scope: Bound, stack_id: str, names: Collection[str]
     ) -> tuple[dict[str, Any], dict[str, str]]:
-        """Return `Scope.output_values` of these outputs. Only the resources that they use are read."""
+        """Return the present values and the errors of these outputs, each by name.
+
+        Only the resources that they use are read.
+        """
         level = _Tracing(self.tree, scope, stack_id)
         evaluate = partial(scope.output_values, names, level)
         found = await self.compute(evaluate)
@@ -65,7 +73,10 @@ class Observer:
         return await self.compute(evaluate)
 
     async def refresh(self, node: Node) -> None:
-        """What is gone or can't be read now keeps its recorded attributes."""
+        """Replace a node's attributes in memory by those that the cloud has now, at most once.
+
+        What is gone or can't be read now keeps its recorded attributes.
+        """
         if node.id in self._fresh or node.state.phase != "created":
             return
         self._fresh.add(node.id)
@@ -91,4 +102,5 @@ class Observer:
                 self.tree.remove(node)
 
     def _members(self, node: Node) -> list[Node]:
+        """Return the current and complete resources in a node's nested stack."""
         return [each for each in self.tree.children(node.id) if each.is_usable]

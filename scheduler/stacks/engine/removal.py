@@ -23,7 +23,10 @@ from scheduler.stacks.state import Node
 
 
 async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -> None:
-    """Delete what is replaced or not in `run.wanted`, also in the nested templates. Raises StepFailed."""
+    """Delete a stack's resources that are replaced or not in `run.wanted`, also in its nested templates.
+
+    Without an entry in `run.wanted`, that is all of them. The names in `untouched` stay. Raises StepFailed.
+    """
     wanted = run.wanted.get(stack_id, set())
     if stack_id in run.wanted:
         await _keep_data_of_leaving_members(run, stack_id, wanted)
@@ -49,8 +52,10 @@ async def clean_up(run: Run, stack_id: str, untouched: Set[str] = frozenset()) -
     if leftovers or any(key in run.wanted for key in nodes):
         needs = {key: each.state.needs for key, each in nodes.items()}
         needed = {key: each.state.needed for key, each in nodes.items()}
-        await walk(await run.compute(lambda: reversed_graph(merged_graph(needs, needed))), visit, run)
-    async for node in in_turns([each for key, each in nodes.items() if each.state.needed and key not in leftovers]):
+        order = await run.compute(lambda: reversed_graph(merged_graph(needs, needed)))
+        await walk(order, visit, run)
+    with_old_needs = [each for key, each in nodes.items() if each.state.needed and key not in leftovers]
+    async for node in in_turns(with_old_needs):
         run.journal.set_state(node, needed=[])
     run.wanted.pop(stack_id, None)
 
@@ -67,6 +72,10 @@ async def _keep_data_of_leaving_members(run: Run, stack_id: str, wanted: Set[str
 
 
 async def remove(run: Run, node: Node) -> None:
+    """Take a resource out of the stack: delete it in the cloud, with its hooks and nested stack, and drop its row.
+
+    A retained, external or unbegun resource only loses its row. Raises Refused if its data needs consent.
+    """
     journal = run.journal
     if node.is_own:
         await run.pause_at(node, "pre-delete")
@@ -98,7 +107,10 @@ async def _begin_deletion(run: Run, node: Node) -> None:
 
 
 async def _delete(run: Run, node: Node) -> None:
-    """What the cloud refuses to delete is usable again, so that an update can keep or retain it."""
+    """Have the resource's type delete it, with retries.
+
+    What the cloud refuses to delete is recorded as usable again, so that an update can keep or retain it.
+    """
     try:
         await run.attempt(node, partial(node.type.delete, RunningStep(run, node)))
     except (SchedulerError, ServiceError):
@@ -111,7 +123,12 @@ async def _delete(run: Run, node: Node) -> None:
 
 
 async def protect_new_data(run: Run) -> None:
-    """Before an update destroys data: what it has created may hold the only copy, so its rollback must not take that."""
-    for node in filter(run.has_created, run.tree.nodes.values()) if run.tree.stack.consent else ():
+    """Exempt this operation's new resources with data from its rollback, if it has consent to destroy other data.
+
+    Call it before the old resources are deleted. The new ones may then hold the only copy.
+    """
+    if not run.tree.stack.consent:
+        return
+    for node in filter(run.has_created, run.tree.nodes.values()):
         if await run.attempt(node, partial(node.type.data_at_risk, run.resource(node))):
             run.journal.set_state(node, created_by=-1)

@@ -17,6 +17,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as NoFreeConnection
 
 from ringstead_common.loop_turns import in_turns
+from ringstead_common.waiting import Backoff
 from scheduler.errors import ErrorKind, SchedulerError, ServiceError
 from scheduler.records import store
 from scheduler.records.applications.stacks import DELETE, FAILED, IN_PROGRESS, ROLLBACK, StackResourceRecord
@@ -47,7 +48,7 @@ class StepFailed(ResourceFailed):
 
 
 class Refused(ResourceFailed):
-    """The user's: a change that is not allowed. The resource is untouched, and keeps its status."""
+    """A change that the user has not allowed. The resource is untouched, and keeps its status."""
 
 
 @dataclass
@@ -64,6 +65,7 @@ class Run:
     cancelled: trio.Event = field(default_factory=trio.Event)
     """Set by a cancel without rollback. From then on, no step begins."""
     start_lock: trio.Lock = field(default_factory=trio.Lock)
+    """The walks of this run take it in turn to start a visit."""
     wanted: dict[str, set[str]] = field(default_factory=dict)
     """The names in each stack that has converged, until its leftovers are deleted."""
     doomed: set[str] = field(default_factory=set)
@@ -72,11 +74,12 @@ class Run:
 
     @property
     def is_unattended(self) -> bool:
-        """Whether it works for signals."""
+        """Whether this run serves signals, and no operation that a user has started."""
         return self.tree.stack.status != IN_PROGRESS
 
     @property
     def operation(self) -> int:
+        """The number of the operation that this run serves; 0 if it serves signals."""
         return 0 if self.is_unattended else self.tree.stack.operation
 
     @property
@@ -84,6 +87,7 @@ class Run:
         return not self.is_unattended and self.tree.stack.action == ROLLBACK
 
     def resource(self, node: Node) -> RecordedResource:
+        """Return the node as its type sees it: with its recorded properties, and a way to ask the cloud."""
         return RecordedResource(self.tree, node, partial(self.access.ask, node.id))
 
     async def compute(self, work: Callable[[], T], /) -> T:
@@ -91,10 +95,13 @@ class Run:
         return await self.scopes.computing.compute(work, self.tree.stack.project)
 
     async def root_scope(self, source_id: str) -> Bound:
-        """Bind a source for the rest of this run. Waits for a worker process, and for room in memory."""
+        """Return the bound template of a stored source, and hold it for the rest of this run.
+
+        Waits for a worker process, and for room in memory.
+        """
         while True:
             try:
-                return self._held(await self.scopes.root(self.tree, source_id))
+                return await self._bind_and_hold(source_id)
             except ServiceError as error:
                 if not _is_transient(error):
                     raise
@@ -102,22 +109,33 @@ class Run:
             while not self.binding.has_room:  # noqa: ASYNC110 - templates shrink without an event
                 await trio.sleep(RETRY_PAUSE_S_MAX)
 
-    def _held(self, scope: Bound) -> Bound:
+    async def _bind_and_hold(self, source_id: str) -> Bound:
+        """Bind a stored source, and count it against the project's memory. Raises ServiceError, BUSY, without room."""
+        scope = await self.scopes.root(self.tree, source_id)
         self.binding.hold(scope.library)
         return scope
 
     async def nested_scope(self, bind: Callable[[], Bound]) -> Bound:
-        """Bind a nested stack, within `attempt`."""
+        """Return a nested stack's template, as `bind` makes it.
+
+        Call it within `attempt`, which retries if memory is short.
+        """
         return await self.compute(partial(self.binding.nest, bind))
 
     async def read(self, work: Callable[[Connection], T]) -> T:
-        """A few rows, within `attempt`."""
+        """Return the result of a read of a few rows. Call it within `attempt`, which retries after an outage."""
         return await self.tools.database.look_up(work)
 
     async def attempt(self, node: Node, work: Callable[[], Awaitable[T]], redact: Callable[[str], str] = str) -> T:
-        """Call a type's method if the user still may, and again while the cloud is busy or unavailable."""
-        pause_s, has_said_why = FIRST_PAUSE_S, False
+        """Return the result of `work`, such as a type's method. Repeat it while the cloud is busy or unavailable.
+
+        Each try first waits for the node's requests in flight, and checks that the stack's user still has rights.
+        If the retries last, one event says why.
+        """
+        backoff = Backoff(FIRST_PAUSE_S, RETRY_PAUSE_S_MAX)
+        has_said_why = False
         while True:
+            pause_s = backoff.next_s()
             try:
                 await self.access.drain(node.id)
                 await self.access.log_in()
@@ -129,9 +147,12 @@ class Run:
                     self.journal.add_event(node, f"Trying again: {_redacted_text(node, error, redact)}")
                     has_said_why = True
             await trio.sleep(pause_s)
-            pause_s = min(2 * pause_s, RETRY_PAUSE_S_MAX)
 
     async def until(self, poll: Callable[[], Awaitable[T | None]]) -> T:
+        """Call `poll` until its result is not None, and return that.
+
+        The pauses grow, also with the number of polling steps.
+        """
         pause_s = FIRST_PAUSE_S
         self._polling_count += 1
         try:
@@ -154,6 +175,7 @@ class Run:
 
     @contextmanager
     def recording_failure(self, node: Node, action: str) -> Iterator[None]:
+        """Record an error in the block as the failure of this node's action, and raise it as StepFailed."""
         try:
             yield
         except Exception as error:
@@ -168,27 +190,30 @@ class Run:
             reached = [each for each in node.state.hooks_reached if each.startswith(prefix)]
             self.journal.set_state(node, hooks_reached=[*reached, prefix + hook])
             self.journal.set_columns(node, hook=hook)
-            self.journal.add_event(node, f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared")
+            action = hook.partition("-")[2].upper()
+            self.journal.add_event(node, f"{action} paused until Hook {hook} is cleared")
             await self.journal.commit()
 
         def is_cleared(connection: Connection) -> bool | None:
             self.stop_if_cancelled()
-            return store.get(connection, StackResourceRecord, node.id).hook != hook or None
+            record = store.get(connection, StackResourceRecord, node.id)
+            return None if record.hook == hook else True
 
         await self.attempt(node, partial(self.until, partial(self.read, is_cleared)))
 
     def stop_if_cancelled(self) -> None:
-        """Raises ResourceFailed if no further step may begin."""
+        """Raise ResourceFailed if the operation was cancelled, so that no further step begins."""
         if self.journal.has_seen_cancel:  # the engine's next look at the stack may be a second away
             self.cancelled.set()
         if self.cancelled.is_set():
             raise ResourceFailed("the operation was cancelled")
 
     def has_created(self, node: Node) -> bool:
+        """Tell whether this run's operation has created the node. A run for signals has created none."""
         return not self.is_unattended and node.state.created_by == self.operation
 
     def is_failed_scaling(self, member: Node, node: Node) -> bool:
-        """Whether the resource is part of a member that a scaling has failed to complete, and so has never served."""
+        """Tell whether `node` is part of a `member` that a scaling has failed to complete, and so has never served."""
         if not self.is_unattended or member.state.phase == "created":
             return False
         if not self.tree.nodes[member.record.stack_id].state.keeps_data:
@@ -197,18 +222,25 @@ class Run:
         return member.state.phase == "creating" and is_by_signal and not node.type.outlives_rollback
 
     def may_destroy(self, node: Node) -> bool:
-        """Whether this resource's data may go."""
-        stack, lineage = self.tree.stack, self.tree.lineage(node.id)
+        """Tell whether this resource's data may be destroyed.
+
+        It may if the user has agreed or deletes the stack, if this operation has created it, or if it goes with a member of
+        a scaling group.
+        """
+        stack = self.tree.stack
         if node.id in self.doomed:
             return True
-        for group, member in pairwise(lineage):
+        for group, member in pairwise(self.tree.lineage(node.id)):
             if group.type.is_scaling_group and self.is_failed_scaling(member, node):
                 return True
-        is_agreed = stack.action == DELETE or has_consent(self.tree.path(node), stack.consent)
-        return not self.is_unattended and (is_agreed or (self.has_created(node) and not node.type.outlives_rollback))
+        if self.is_unattended:
+            return False
+        if stack.action == DELETE or has_consent(self.tree.path(node), stack.consent):
+            return True
+        return self.has_created(node) and not node.type.outlives_rollback
 
     async def require_consent(self, node: Node) -> None:
-        """Raises Refused if taking it out of the stack would destroy data without consent."""
+        """Raise Refused if taking this node out of the stack would destroy data without consent."""
         async for each in in_turns(list(self.tree.deleted_with(node))):
             if self.may_destroy(each):
                 continue
@@ -218,6 +250,7 @@ class Run:
 
 
 def consent_needed(path: str, data: str) -> str:
+    """Return the message that refuses to destroy the data of the resource at `path`, and says how to agree."""
     return (
         f"this would destroy {data}. To agree, update the stack with `--destroy-data {path}`, "
         f"or with the tag {CONSENT_TAG}{path}"
@@ -225,11 +258,15 @@ def consent_needed(path: str, data: str) -> str:
 
 
 def cause_of(error: Exception) -> Exception:
+    """Return the first error inside an exception group, or the error itself."""
     return cause_of(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
 
 
 def describe(error: Exception) -> str:
-    """A defect's message may quote a secret, so only its class and its place are logged."""
+    """Return an error's text for a status reason, and log the error if it is a defect.
+
+    A defect's message may quote a secret, so only its class and its place are logged.
+    """
     error = cause_of(error)
     if isinstance(error, SchedulerError | ServiceError | BadProperty):
         return str(error)
@@ -241,12 +278,14 @@ def describe(error: Exception) -> str:
 
 
 def _redacted_text(node: Node, error: Exception, redact: Callable[[str], str]) -> str:
+    """Return an error's text without the node's secrets, and without what `redact` removes."""
     if isinstance(error, StepFailed | Refused):
         return str(error)
     return without_secrets(redact(describe(error)), node.state.properties, node.state.secret)
 
 
 def _is_transient(error: Exception) -> bool:
+    """Tell whether a later try may succeed: the cloud is busy or unavailable, or the database does not answer."""
     if isinstance(error, ServiceError):
         return error.kind in (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
     return isinstance(error, DATABASE_ERRORS)

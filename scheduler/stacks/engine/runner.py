@@ -1,12 +1,17 @@
 """Finds the stacks that have work, takes their leases, and runs their operations to the end.
 
-Nothing here is remembered across a restart. Whatever stops a run (a crash, a newer operation, an error of the database),
-the next one reads the rows and walks the graph again. A stack that controllers keep dying in is halted instead
+Problem: an operation takes minutes or hours. Meanwhile its controller can die, and a user can start another operation.
+
+Idea: nothing here is remembered across a restart. Whatever stops a run (a crash, a newer operation, an error of the
+database), the next one reads the rows and walks the graph again. A stack that controllers keep dying in is halted instead
 (`scheduler.leases.attempts`).
+
+Invariant: a run records the end of an operation only if it still has the lease, and the stack's version is the one it took.
 """
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
@@ -16,6 +21,7 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection, select
 
+from ringstead_common.trio_waiting import polls
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.leases import attempts, suspects
 from scheduler.leases.attempts import Attempt
@@ -48,10 +54,12 @@ LogIn = Callable[[StackRecord, Callable[[Connection], None] | None], Awaitable[A
 """Gives the present rights of a stack's user, or raises ServiceError. The function begins each transaction."""
 
 POLL_S: Final = 1.0
-"""For the work that other controllers have accepted."""
+"""How soon a controller finds the work that another one has accepted."""
 DEFAULT_TIMEOUT_S: Final = 3600.0
 DRAIN_S: Final = 120.0
+"""How long a run that has ended keeps the lease for its requests in flight."""
 FIRST_POLL_S: Final = 8.0
+"""How long the engine waits at its start for the pools' first inventories."""
 EXPIRY_S: Final = 3600.0
 TURN_POLL_S: Final = 3.0
 """How often a suspect renews its lease while it waits for its turn."""
@@ -65,13 +73,15 @@ class _LeasedStack:
     stack: StackRecord
     attempt: Attempt
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """Cancelled when a newer operation or another controller takes over."""
     cancelled: trio.Event = field(default_factory=trio.Event)
+    """Set when a user cancels without a rollback."""
     failure: str = ""
     changes: dict[str, Any] = field(default_factory=dict)
 
 
 class Engine:
-    """The stacks of one controller. `name` is the controller's."""
+    """The engine of stacks in one controller. `name` is the controller's."""
 
     def __init__(self, name: str, tools: Tools, secrets: PoolSecrets, log_in: LogIn) -> None:
         self._name = name
@@ -91,18 +101,21 @@ class Engine:
         self._runner.wake()
 
     async def run(self) -> None:
-        """Until cancelled."""
-        jobs, links = self.tools.jobs, self.tools.pools.links
+        """Run the stacks' operations, and the periodic jobs of stacks, until cancelled."""
+        links = self.tools.pools.links
         with trio.move_on_after(FIRST_POLL_S):
-            while any(each.inventory is None for each in links.values()):  # noqa: ASYNC110 - pools have no event for it
-                await trio.sleep(0.1)
+            async for _ in polls(math.inf, 0.1):  # pools have no event for it
+                if all(each.inventory is not None for each in links.values()):
+                    break
+        healer = Healer(self._name, self.tools, self.secrets, self.log_in, self.scopes)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(jobs.repeat, "deleted stacks", self._expire, EXPIRY_S)
-            nursery.start_soon(Healer(self._name, self.tools, self.secrets, self.log_in, self.scopes).run)
+            nursery.start_soon(self.tools.jobs.repeat, "deleted stacks", self._expire, EXPIRY_S)
+            nursery.start_soon(healer.run)
             nursery.start_soon(guest_signals.run, self.tools, self.secrets)
             await self._runner.run("stacks", self._poll, POLL_S)
 
     async def _expire(self) -> None:
+        """Remove the tombstones and events of the stacks that were deleted more than a day ago."""
         await self.tools.database.transact(partial(forget_expired, now_s=self.tools.now_s()))
 
     async def _poll(self) -> None:
@@ -124,13 +137,18 @@ class Engine:
                 self._runner.start_worker(stack_id, taken, partial(self._drive, taken))
 
     def _read_due(self, connection: Connection) -> tuple[dict[str, StackRecord], set[str]]:
-        """The stacks that have work, and the ids of those whose lease this controller can take."""
+        """Return the stacks that have work, by id, and the ids of those whose lease this controller can take."""
         due = {each.id: each for each in store.all_of(connection, StackRecord, is_due=True)}
         values = {"lease_now_s": self.tools.lease_now_s(connection), "taker": self._name}
-        return due, {row[0] for row in stored_rows(connection, _FREE, values)} if due else set()
+        if not due:
+            return due, set()
+        return due, {row[0] for row in stored_rows(connection, _FREE, values)}
 
     def _take(self, stack_id: str, marks: set[Mark], connection: Connection) -> _LeasedStack | None:
-        """Take a stack's lease. A stack that must not go on is halted instead."""
+        """Take a stack's lease, and return the stack; None if it has no work or is taken.
+
+        A stack that must not go on, after a restore or too many deaths, is halted instead.
+        """
         before = store.find(connection, StackRecord, stack_id, lock=True)
         if before is None or not before.is_due:
             return None
@@ -152,15 +170,20 @@ class Engine:
         return None
 
     def _restore_cause(self, connection: Connection, stack: StackRecord, marks: set[Mark]) -> str:
-        """Why the stack's rows may be older than the cloud; empty if they are not."""
+        """Return why the stack's rows may be older than the cloud, as after a restore of the database; empty if not."""
         is_resumed = stack.leased_by or stack.started_s < self._started_s
         if stack.halt_cause or not is_resumed:
             return stack.halt_cause
-        if any(each.created_ms_max >= int(stack.started_s * 1000) for each in unknown_marks(connection, marks)):
+        started_ms = int(stack.started_s * 1000)
+        if any(each.created_ms_max >= started_ms for each in unknown_marks(connection, marks)):
             return "a pool has seen work that the controller's database does not know"
         return ""
 
     async def _drive(self, leased: _LeasedStack) -> None:
+        """Do a leased stack's work, record its result, and give the lease back. This is the worker of one stack.
+
+        After an error of the database it records nothing, and a later poll takes the stack again.
+        """
         try:
             try:
                 with self.tools.suspects.running(leased.attempt) as run:
@@ -177,7 +200,10 @@ class Engine:
         self.wake()
 
     async def _await_turn(self, leased: _LeasedStack, run: suspects.Run) -> bool:
-        """False if another controller or another operation takes over first."""
+        """Wait until the stack may run, which a suspect does only in its turn. Keep its lease meanwhile.
+
+        Returns False if another controller or another operation takes over first.
+        """
         database = self.tools.database
         while not await self.tools.suspects.admit(run, database, TURN_POLL_S):
             if not await database.transact(partial(renew_lease, self.tools, leased.stack)):
@@ -185,12 +211,17 @@ class Engine:
         return True
 
     def _note_progress(self, leased: _LeasedStack, run: suspects.Run, journal: Journal) -> None:
+        """Reset the stack's count of dead controllers and end its turn as a suspect, because it has finished a resource."""
         if leased.attempt.death_count:
             journal.write(leased.attempt.note_progress)
             leased.attempt = replace(leased.attempt, death_count=0)
             self.tools.suspects.clear(run)
 
     async def _supervise(self, leased: _LeasedStack, run: suspects.Run) -> None:
+        """Load the stack's rows, and run its operation beside the journal that commits them. The result goes into `leased`.
+
+        Requests that are still in flight at the end get `DRAIN_S` to finish.
+        """
         stack = leased.stack
         tree = await self.scopes.tree(self.secrets, stack)
         log_in = partial(self.log_in, stack, partial(_require_lease, stack))
@@ -211,6 +242,7 @@ class Engine:
             nursery.cancel_scope.cancel()
 
     def _finish(self, leased: _LeasedStack, connection: Connection) -> None:
+        """Give the lease back, and record that the operation has succeeded or failed, unless it was superseded."""
         if not leased.attempt.lease.give_back(connection):
             return
         stack = store.get(connection, StackRecord, leased.stack.id)
@@ -220,25 +252,32 @@ class Engine:
         leased.attempt.forget(connection)
         operations = Operations(connection, self.secrets, stack, self.tools.now_s())
         is_cancelled = stack.status != leased.stack.status
-        match stack.status == IN_PROGRESS, "" if is_cancelled else leased.failure:
-            case True, "":
+        failure = "" if is_cancelled else leased.failure
+        if stack.status == IN_PROGRESS:
+            if failure:
+                operations.fail(failure, roll_back=stack.rolls_back)
+            else:
                 operations.succeed(**leased.changes)
-            case True, reason:
-                operations.fail(reason, roll_back=stack.rolls_back)
-            case False, "":
-                operations.end_requests()
-            case False, reason:
-                operations.halt(reason)
+        elif failure:
+            operations.halt(failure)
+        else:
+            operations.end_requests()
 
 
 def _require_lease(held: StackRecord, connection: Connection) -> None:
-    """Begins each transaction of a request to the cloud. Nobody can take the lease until that has ended."""
+    """Raise ServiceError if the stack's lease is lost.
+
+    It begins each transaction of a request to the cloud. Nobody can take the lease until that has ended.
+    """
     if not STACK.of(held).is_held(connection, shared=True):
         raise ServiceError(ErrorKind.UNAVAILABLE, f"another controller has taken over stack {held.name}")
 
 
 async def _operate(run: Run, leased: _LeasedStack) -> str:
-    """Returns why the operation has failed, if it has."""
+    """Carry out the stack's action within its timeout, or the updates that signals have asked for.
+
+    Returns why the operation has failed; empty if it has not.
+    """
     stack = leased.stack
     timeout_s = stack.timeout_s or DEFAULT_TIMEOUT_S
     if run.is_unattended:
@@ -247,9 +286,10 @@ async def _operate(run: Run, leased: _LeasedStack) -> str:
         return ""
     if stack.action in (DELETE, ROLLBACK):  # a timeout that is too short must not prevent its remedy
         timeout_s = max(timeout_s, DEFAULT_TIMEOUT_S)
+    undoes_creation = stack.action == ROLLBACK and not stack.good_source_id
     try:
         with trio.move_on_after(timeout_s):
-            if stack.action == DELETE or (stack.action == ROLLBACK and not stack.good_source_id):
+            if stack.action == DELETE or undoes_creation:
                 forget_adopted(run)
                 await clean_up(run, stack.id)
             elif stack.action in (CREATE, UPDATE, ROLLBACK):

@@ -28,14 +28,15 @@ from scheduler.stacks.resource_type import ResourceFailed, ResourceType
 from scheduler.stacks.state import Node, SealedTree, Tree, read_source
 
 Bound = Scope[ResourceType]
+"""A template that is bound to its parameters, environment and resource types."""
 CACHED_COUNT_MAX: Final = 8
 CACHED_BYTES_MAX: Final = 192 << 20
 CACHED_S: Final = 60.0
 LARGE_BYTES: Final = 2 << 20
-"""Stored bytes. In memory a stack can take twenty times as much."""
+"""A stack that stores this much is large. In memory it can take twenty times as much."""
 LARGE_READS_MAX: Final = 2
 CHECKS_MAX: Final = 3
-"""Of one project."""
+"""How many requests of one project may hold a template of their own at once."""
 _PROJECTS_MAX: Final = 1000
 """So many that only a project's own requests wait for it."""
 _STORED_BYTES: Final = select(
@@ -62,18 +63,25 @@ class Scopes:
         self._large_reads = Turns(LARGE_READS_MAX, 1)
 
     def remember(self, source_id: str, scope: Bound) -> Bound:
+        """Cache the bound template of a source, and return it."""
         self._cached[source_id] = scope, trio.current_time()
         self.expire()
         return scope
 
     def expire(self) -> None:
+        """Drop the cached templates that are too old, and the oldest ones beyond the limits of count and size."""
         newest = list(self._cached.items())[-CACHED_COUNT_MAX:]
-        while len(newest) > 1 and sum(scope.library.size_bytes for _, (scope, _) in newest) > CACHED_BYTES_MAX:
-            del newest[0]
-        self._cached = {key: each for key, each in newest if each[1] > trio.current_time() - CACHED_S}
+        sizes = [scope.library.size_bytes for _, (scope, _) in newest]
+        while len(newest) > 1 and sum(sizes) > CACHED_BYTES_MAX:
+            del newest[0], sizes[0]
+        oldest_s = trio.current_time() - CACHED_S
+        self._cached = {key: (scope, cached_s) for key, (scope, cached_s) in newest if cached_s > oldest_s}
 
     async def root(self, tree: Tree, source_id: str) -> Bound:
-        """Bind a stored source. Raises TemplateError, and ServiceError as `run_parser` does."""
+        """Return the bound template of a stored source, from the cache if it is there.
+
+        Raises TemplateError, and ServiceError as `run_parser` does.
+        """
         if source_id in self._cached:
             return self._cached[source_id][0]
         project = tree.stack.project
@@ -86,7 +94,7 @@ class Scopes:
             return self.remember(source_id, scope)
 
     async def tree(self, secrets: PoolSecrets, stack: StackRecord) -> Tree:
-        """Read a stack's rows. They are unsealed after the transaction, for which all writers wait."""
+        """Read a stack's rows, and return its tree. They are unsealed after the transaction, for which all writers wait."""
         await self.computing.load_types()
         sealed = await self._database.transact(lambda connection: SealedTree(connection, secrets, stack))
         return await self.computing.compute(sealed.open, stack.project)
@@ -101,41 +109,47 @@ class Scopes:
             yield
 
     async def around(self, tree: Tree, root: Bound, node: Node) -> Bound:
-        """Find the scope that defines a resource. `root` is of the source that it was last given. Raises SchedulerError."""
-        scope, outer = root, None
+        """Return the bound template that defines a resource. `root` is of the source that it was last given.
+
+        Raises SchedulerError, also if the template no longer has the resource.
+        """
+        scope = root
+        outer = None
         for each in tree.lineage(node.id):
             if outer:
-                scope = await self.computing.compute(
-                    partial(inner_scope, tree, scope, outer, [each]), tree.stack.project
-                )
-            definition, outer = scope.resources.get(each.name), each
-            if definition is None or (definition.type.name if definition.type else STACK_TYPE) != each.record.kind:
+                bind_inner = partial(inner_scope, tree, scope, outer, [each])
+                scope = await self.computing.compute(bind_inner, tree.stack.project)
+            outer = each
+            definition = scope.resources.get(each.name)
+            kind = definition.type.name if definition and definition.type else STACK_TYPE
+            if definition is None or kind != each.record.kind:
                 raise ResourceFailed(f"the stack's template no longer has {each.name}; update the stack")
         return scope
 
 
 def _bind(source: StackSource, identity: Identity) -> Bound:
+    """Bind a source with all resource types. It is at module level, so that a worker process can run it."""
     return bind(source, resource_types(), identity)
 
 
 def _stored_bytes(root_id: str, connection: Connection) -> int:
+    """Return the size of a root stack's sealed states and sources in the database."""
     return sum(connection.execute(_STORED_BYTES, {"root_id": root_id}).one())
 
 
 def inner_scope(tree: Tree, scope: Bound, node: Node, members: Sequence[Node] = ()) -> Bound:
-    """The scope of a nested stack, as it is recorded. That of a group has only these members."""
+    """Bind the nested stack of `node` with its recorded values. `scope` defines the node; a group gets only `members`."""
     if node.record.kind == STACK_TYPE:
         return scope.child(node.name, recorded_values(node), tree.identity(node.id))
-    given = {
-        each.name: Member(
-            each.record.type, {k: v for k, v in each.state.properties.items() if v is not None}, each.state.metadata
-        )
-        for each in paced(members)
-    }
+    given = {}
+    for member in paced(members):
+        properties = {name: value for name, value in member.state.properties.items() if value is not None}
+        given[member.name] = Member(member.record.type, properties, member.state.metadata)
     return scope.group(node.name, given, tree.identity(node.id))
 
 
 def recorded_values(node: Node) -> Evaluated:
+    """Return a node's recorded properties, metadata and update policy, in the form that a template's evaluation gives."""
     return Evaluated(node.properties, node.state.metadata, node.state.update_policy)
 
 
@@ -150,14 +164,20 @@ class Level:
     @cached_property
     def dropped(self) -> list[Node]:
         """The resources that its template no longer has. A group has no template."""
-        nodes = self.tree.children(self.stack_id) if self.scope.template.version else []
-        return [each for each in nodes if each.name not in self.scope.resources]
+        if not self.scope.template.version:
+            return []
+        return [each for each in self.tree.children(self.stack_id) if each.name not in self.scope.resources]
 
     def reference(self, name: str, /) -> Any:
+        """Return what `get_resource` gives for this name; None if there is no such resource yet."""
         node = self.tree.current(self.stack_id, name)
-        return node and node.state.reference
+        return node.state.reference if node else None
 
     def attribute(self, name: str, path: Sequence[Any], /) -> Any:
+        """Return what `get_attr` gives, from the recorded attributes; None until the resource is created.
+
+        Raises BadProperty for an output of a nested template that has an error.
+        """
         node = self.tree.current(self.stack_id, name)
         if node is None or node.state.phase != "created":
             return None

@@ -40,6 +40,7 @@ _UNKNOWN: Final = "the signal's resource does not exist, or its URL is wrong"
 
 
 def is_signal_url(url: str) -> bool:
+    """Tell whether a URL's path has the form of a signal to a stack's resource, whatever its host."""
     return any(each.search(url.partition("?")[0]) for each in (_WITH_SECRET, _BY_NAME))
 
 
@@ -48,7 +49,8 @@ def deliver(transaction: TransactionContext, project: str, url: str, body: Value
     path = url.partition("?")[0]
     if found := _BY_NAME.search(path):
         rows = store.filtered(transaction.connection, StackResourceRecord, stack_id=found[1], name=unquote(found[2]))
-        return deliver_to(transaction, project, next((each.id for each in rows if each.is_current), ""), body)
+        resource_id = next((each.id for each in rows if each.is_current), "")
+        return deliver_to(transaction, project, resource_id, body)
     if found := _WITH_SECRET.search(path):
         assert transaction.secrets is not None
         check_secret(transaction.secrets, found[1], found[2])
@@ -57,13 +59,16 @@ def deliver(transaction: TransactionContext, project: str, url: str, body: Value
 
 
 def check_secret(secrets: PoolSecrets, resource_id: str, secret: str) -> None:
-    """Raises NoSuchRecord. It needs no transaction, so a stranger's requests cost the database nothing."""
+    """Raise NoSuchRecord unless this is the secret of the resource's signal URL.
+
+    It needs no transaction, so a stranger's requests cost the database nothing.
+    """
     if not (secret.isascii() and hmac.compare_digest(secret, signal_secret(secrets, resource_id))):
         raise store.NoSuchRecord(_UNKNOWN)
 
 
 def deliver_to(transaction: TransactionContext, project: str | None, resource_id: str, body: Values) -> str:
-    """`deliver` by the resource's id. None is any project."""
+    """Signal the resource with this id, and return the event's text. A `project` of None is any. Raises SchedulerError."""
     target = SignalledResource(transaction, project, resource_id)
     node = target.node
     if node.state.phase != "created" or node.state.external_id:
@@ -77,6 +82,7 @@ def deliver_to(transaction: TransactionContext, project: str | None, resource_id
 
 
 def clear_hooks(transaction: TransactionContext, project: str, resource_id: str, hooks: object) -> None:
+    """Let a resource go on that waits at a hook. Raises RequestError unless `hooks` is that hook, or a list of it alone."""
     target = SignalledResource(transaction, project, resource_id)
     record = target.node.record
     if not record.hook or hooks not in (record.hook, [record.hook]):
@@ -97,37 +103,49 @@ def by_reference(
 
 
 class SignalledResource:
-    """The `Signalled` of a row. It locks the root stack, and holds its changes back until `commit`. NoSuchRecord."""
+    """The `resource_type.Signalled` of a row. It locks the root stack, and holds its changes back until `commit`."""
 
     def __init__(self, transaction: TransactionContext, project: str | None, resource_id: str) -> None:
+        """Lock the root stack, and read the resource. Raises NoSuchRecord unless it is in `project`; None is any."""
         assert transaction.secrets is not None
-        self._transaction, connection = transaction, transaction.connection
+        self._transaction = transaction
+        connection = transaction.connection
         record = store.find(connection, StackResourceRecord, resource_id) if resource_id.isprintable() else None
         stack = store.find(connection, StackRecord, record.root_id, lock=True) if record else None
         if stack is None or project not in (None, stack.project):
             raise store.NoSuchRecord(_UNKNOWN)
         self.tree = Tree.read_above(connection, transaction.secrets, stack, resource_id)
-        self.node = node = self.tree.nodes[resource_id]
-        self.type: Schema = node.type
-        self.properties, self.data, self.now_s = node.properties, node.data, transaction.now_s
+        self.node = self.tree.nodes[resource_id]
+        self.type: Schema = self.node.type
+        self.properties = self.node.properties
+        self.data = self.node.data
+        self.now_s = transaction.now_s
         is_changing = any(each.record.update_requests or not each.is_usable for each in self.tree.nodes.values())
         self.is_busy = is_changing or stack.status == IN_PROGRESS or stack.action in (SUSPEND, DELETE)
         self._writes: list[partial[Any]] = []
 
     def save(self, **data: Any) -> None:
+        """Merge these keys into the resource's data. They are stored by `commit`."""
         self.data = {**self.data, **data}
         self._writes.append(partial(merge_data, self._transaction.connection, self.tree.secrets, self.node.id, data))
 
     def other(self, reference: str) -> SignalledResource:
+        """Return the project's resource with this reference.
+
+        Its changes are written with this one's. Raises RequestError.
+        """
         project = self.tree.stack.project
-        if (record := by_reference(self._transaction.connection, self.tree.secrets, project, reference)) is None:
+        record = by_reference(self._transaction.connection, self.tree.secrets, project, reference)
+        if record is None:
             raise RequestError(f"resource {self.node.name} refers to one that no longer exists; update its stack")
         other = SignalledResource(self._transaction, project, record.id)
         other._writes = self._writes
         return other
 
     def request_update(self) -> None:
-        change, stack = partial(store.change, self._transaction.connection), self.tree.stack
+        """Ask the engine to update this resource alone, from `commit` on. A suspended stack keeps the request for later."""
+        change = partial(store.change, self._transaction.connection)
+        stack = self.tree.stack
         count = self.node.record.update_requests + 1
         self._writes.append(partial(change, StackResourceRecord, self.node.id, update_requests=count))
         if not stack.is_due and stack.action not in (SUSPEND, DELETE):

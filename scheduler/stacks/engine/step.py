@@ -22,28 +22,33 @@ T = TypeVar("T")
 
 
 class RunningStep(RecordedResource):
-    """Without `wanted`, it has the recorded properties."""
+    """The engine's `resource_type.Step`, which documents the methods. Without `wanted`, it has the recorded properties."""
 
     template_digest = ""
 
     def __init__(self, run: Run, node: Node, wanted: Evaluated | None = None) -> None:
         super().__init__(run.tree, node, partial(run.access.ask, node.id), wanted.properties if wanted else None)
-        self.run, self.is_unattended, self.may_destroy_data = run, run.is_unattended, run.may_destroy(node)
-        self.update_policy, self.deletion_policy = (wanted or node.state).update_policy, node.state.deletion_policy
+        self.run = run
         self.operation = run.tree.stack.operation
-        groups = [each.id for each in run.tree.lineage(self.stack_id) if each.type.is_scaling_group]
-        self.group_id, self.is_rollback = groups[-1] if groups else "", run.is_rollback
-        self.predecessor_id = next(
-            (each.id for each in run.tree.creations(self.stack_id, self.name) if each is not node), ""
-        )
-        self.predecessor_data = run.tree.nodes[self.predecessor_id].data if self.predecessor_id else {}
+        self.is_unattended = run.is_unattended
+        self.is_rollback = run.is_rollback
+        self.may_destroy_data = run.may_destroy(node)
+        self.update_policy = (wanted or node.state).update_policy
+        self.deletion_policy = node.state.deletion_policy
+        group_ids = [each.id for each in run.tree.lineage(self.stack_id) if each.type.is_scaling_group]
+        self.group_id = group_ids[-1] if group_ids else ""
+        others = [each for each in run.tree.creations(self.stack_id, self.name) if each is not node]
+        self.predecessor_id = others[0].id if others else ""
+        self.predecessor_data = others[0].data if others else {}
 
     async def metadata_address(self, *, of_all_guests: bool) -> str:
+        """Return the metadata service's address; empty unless it serves some of the cloud's guests, or all if asked."""
         pools = self.run.tools.pools
         is_served = is_libvirt_only(pools) if of_all_guests else cluster_fabric(pools) is not None
         return (await self.run.read(read_settings)).metadata_address if is_served else ""
 
     async def read_members(self, names: Collection[str] | None = None) -> Mapping[str, MemberState]:
+        """Read the health and zones of this group's members from the cloud: those with these names, or all."""
         return await read_members(self.tree, self.id, self.ask, names)
 
     def now_s(self) -> float:
@@ -53,6 +58,7 @@ class RunningStep(RecordedResource):
         return self.run.random_bytes(count)
 
     async def save(self, **data: Any) -> None:
+        """Merge these keys into the resource's sealed data, and wait until that is committed."""
         shares_texts = self.run.tools.has_format_5()
 
         def merge(connection: Connection) -> None:
@@ -64,24 +70,30 @@ class RunningStep(RecordedResource):
         self.data = self.node.data
 
     async def compute(self, work: Callable[[], T]) -> T:
+        """Run pure work without holding up the event loop, and return its result."""
         return await self.run.compute(work)
 
     async def parse(self, function: Callable[..., T], *arguments: object, what: str) -> T:
+        """Return the result of a module-level function, which runs in a worker process if it is expensive."""
         return await self.run.scopes.computing.parse(function, *arguments, project=self.project, what=what)
 
     async def until(self, poll: Callable[[], Awaitable[T | None]]) -> T:
+        """Call `poll` with growing pauses until its result is not None, and return that."""
         return await self.run.until(poll)
 
     async def data_of(self, reference: str) -> Values:
+        """Return the saved data of the project's stack resource that has this reference. Raises ResourceFailed."""
         secrets = self.tree.secrets
 
         def read(connection: Connection) -> Callable[[], Values] | None:
             record = by_reference(connection, secrets, self.project, reference)
             return None if record is None else data_opener(connection, secrets, record)
 
-        if (open_data := await self.run.read(read)) is None:
+        open_data = await self.run.read(read)
+        if open_data is None:
             raise ResourceFailed(f"no stack of this project has a resource {reference[:80]!r}; use `get_resource`")
         return await self.compute(open_data)
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
+        """Fail with AssertionError. Only `ChangingStep` has the template that members need."""
         raise AssertionError("only a creation or an update has members")

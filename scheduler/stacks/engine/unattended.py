@@ -26,8 +26,11 @@ POLL_S: Final = 1.0
 
 
 async def serve_requests(run: Run, timeout_s: float) -> None:
-    """Until none is left. Groups scale side by side, unless one is inside the other."""
-    running: dict[str, set[str]] = {}
+    """Run the updates that signals have asked for, each within `timeout_s`, until none is left.
+
+    Groups scale side by side, unless one is inside the other. A failed update is recorded, and stops no other.
+    """
+    running: dict[str, set[str]] = {}  # by the id of a resource that is being updated, the ids of its lineage
     ended: list[str] = []
     pause = trio.CancelScope()
 
@@ -47,8 +50,10 @@ async def serve_requests(run: Run, timeout_s: float) -> None:
             pause = trio.move_on_after(POLL_S)
             for record, data in await run.tools.database.transact(partial(_read_requests, run.tree)):
                 lineage = {each.id for each in run.tree.lineage(record.id)}
-                if lineage and not any(key in lineage or record.id in above for key, above in running.items()):
-                    node, running[record.id] = run.tree.nodes[record.id], lineage
+                overlaps = any(key in lineage or record.id in above for key, above in running.items())
+                if lineage and not overlaps:
+                    running[record.id] = lineage
+                    node = run.tree.nodes[record.id]
                     node.data = data
                     nursery.start_soon(serve, node, record.update_requests)
             if not running:
@@ -58,6 +63,10 @@ async def serve_requests(run: Run, timeout_s: float) -> None:
 
 
 async def _update(run: Run, node: Node, timeout_s: float) -> None:
+    """Update one resource with its recorded properties. Skips it if it, or a stack around it, is incomplete or replaced.
+
+    Raises ResourceFailed, also after `timeout_s`.
+    """
     if not all(each.is_usable for each in run.tree.lineage(node.id)):
         return None
     with trio.move_on_after(timeout_s):
@@ -69,9 +78,11 @@ async def _update(run: Run, node: Node, timeout_s: float) -> None:
 
 
 def _read_requests(tree: Tree, connection: Connection) -> list[tuple[StackResourceRecord, Values]]:
+    """Return the rows of the resources whose update signals have asked for, each with its present data."""
     return [(each, open_data(connection, tree.secrets, each)) for each in requested_updates(connection, tree.stack.id)]
 
 
 def _subtract_requests(resource_id: str, count: int, connection: Connection) -> None:
+    """Take `count` served requests off a resource's row. Those that have come since stay."""
     left = store.get(connection, StackResourceRecord, resource_id).update_requests - count
     store.change(connection, StackResourceRecord, resource_id, update_requests=left)
