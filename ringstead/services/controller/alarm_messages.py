@@ -16,7 +16,7 @@ from proxy.store.model import StoreError
 from ringstead.alerts.delivery import deliver
 from ringstead.alerts.messages import Message, one_line
 from ringstead.alerts.settings import AlertSettings, Destination
-from scheduler.alarms.webhooks import post
+from ringstead.services.controller.alarm_webhooks import post
 from scheduler.images.allow_list import AllowList
 from scheduler.records.applications.alarms import AlarmMessageRecord
 

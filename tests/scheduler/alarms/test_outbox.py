@@ -9,8 +9,8 @@ from trio.testing import wait_all_tasks_blocked
 from proxy.reports.senders import Endpoint
 from ringstead.alerts.settings import AlertSettings, AlertTarget
 from ringstead.services.controller.alarm_messages import AlarmSender
+from ringstead.services.controller.alarm_webhooks import post
 from scheduler.alarms import outbox
-from scheduler.alarms.webhooks import post
 from scheduler.errors import ServiceError
 from scheduler.images.allow_list import AllowList
 from scheduler.lifecycle.self_service import SelfService
