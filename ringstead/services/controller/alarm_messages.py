@@ -25,6 +25,8 @@ log = structlog.get_logger("ringstead.alarms")
 
 @dataclass(frozen=True, kw_only=True)
 class _AlarmMail(Message):
+    """A project's alarm as a mail, in the form that the sender of alerts takes."""
+
     project: str
     message: AlarmMessageRecord
 
@@ -51,22 +53,30 @@ class _AlarmMail(Message):
 
 @dataclass(frozen=True)
 class AlarmSender:
+    """Sends alarms' messages: to the webhooks that `webhooks` admits, and by the mail servers in `alert_settings`."""
+
     alert_settings: Callable[[], Awaitable[AlertSettings]]
     cluster_key: bytes
     webhooks: AllowList
 
     async def send(self, project: str, url: str, message: AlarmMessageRecord) -> str:
-        """A `scheduler.alarms.outbox.Send`."""
+        """Send a message to a webhook or a `mailto:` URL, and return why that failed, or an empty string.
+
+        It is a `scheduler.alarms.outbox.Send`. Each attempt at a mail takes the cluster's next mail server.
+        """
         if not url.startswith("mailto:"):
             return await post(url, message, self.webhooks)
         try:
             settings = await self.alert_settings()
         except StoreError:
             return "the mail settings can't be read now"
-        if not (servers := [target for _, target in sorted(settings.targets.items()) if target.recipients]):
+        servers = [target for _, target in sorted(settings.targets.items()) if target.recipients]
+        if not servers:
             return "the cluster has no mail server; the operator adds one with `ringstead notify alerts add`"
         destination = Destination(servers[message.attempts % len(servers)], url.removeprefix("mailto:"))
         mail = _AlarmMail(settings.cluster_name, "", project=project, message=message)
-        if problem := (await deliver(destination, mail, self.cluster_key)).problem:
-            log.warning("an alarm's mail was not sent", project=project, to=destination.name, reason=problem)
-        return problem and "the mail server did not take it; the controller's log says why"
+        outcome = await deliver(destination, mail, self.cluster_key)
+        if not outcome.problem:
+            return ""
+        log.warning("an alarm's mail was not sent", project=project, to=destination.name, reason=outcome.problem)
+        return "the mail server did not take it; the controller's log says why"

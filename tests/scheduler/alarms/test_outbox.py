@@ -1,9 +1,11 @@
 """Mail and webhooks: where they may go, and what happens if they fail."""
 
+import ssl
 from dataclasses import replace
 
 import pytest
 import trio
+import trustme
 from trio.testing import wait_all_tasks_blocked
 
 from proxy.reports.senders import Endpoint
@@ -104,6 +106,49 @@ async def test_a_webhook_is_checked_when_it_is_connected():
         assert server.messages.get_nowait() == BODY
         server.status = 302
         assert await post(server.url, MESSAGE, AllowList.parse([server.url])) == "the webhook answered 302"
+
+
+async def test_an_https_webhook_is_verified_and_checked_too(tmp_path, monkeypatch):
+    authority, served = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(served)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    with webhook(served) as server:
+        allowed = AllowList.parse([server.url])
+        assert "can't be reached: [SSL: CERTIFICATE_VERIFY_FAILED]" in await post(server.url, MESSAGE, allowed)
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+        by_name = server.url.replace("127.0.0.1", "localhost")
+        assert "no address that" in await post(by_name, MESSAGE, AllowList.parse([by_name]))
+        assert "mismatch" in await post(by_name, MESSAGE, AllowList.parse([by_name, "127.0.0.1/32"]))
+        assert "no address that" in await post(server.url, MESSAGE, AllowList.parse([f"{server.url}/below"]))
+        assert server.messages.empty()
+        with webhook() as proxy:
+            monkeypatch.setenv("https_proxy", proxy.url)
+            assert await post(server.url, MESSAGE, allowed) == ""
+
+
+@pytest.mark.parametrize(
+    ("answer", "problem"),
+    [
+        (b"SSH-2.0-banner\r\n", "the webhook's host name or its answer is malformed"),
+        (b"", "the webhook can't be reached: Remote end closed connection without response"),
+        (b"HTTP/1.1 500 banner\r\ncontent-length: 6\r\n\r\nbanner", "the webhook answered 500"),
+        (b"HTTP/1.1 200 OK\r\nno header\r\n\r\n", ""),
+    ],
+)
+async def test_neither_an_answer_nor_the_url_is_shown(answer, problem, caplog):
+    async def serve():
+        async with await listener.accept() as stream:
+            received = b""
+            while not received.endswith(b"}"):
+                received += await stream.receive_some()
+            await stream.send_all(answer)
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}/top-secret"
+    async with listener, trio.open_nursery() as nursery:
+        nursery.start_soon(serve)
+        assert await post(url, MESSAGE, AllowList.parse([url])) == problem
+    assert "top-secret" not in caplog.text
 
 
 async def test_a_cancelled_webhook_closes_its_connection():
