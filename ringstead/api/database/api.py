@@ -14,7 +14,10 @@ from ringstead.api.core.errors import fault_body
 from ringstead.api.core.routes import Api, Route, Routes, Rule
 from scheduler.requests.projects import ShowNetworkQuota
 
-root, routes = Routes(), Routes()
+root = Routes()
+"""All routes, with their whole paths."""
+routes = Routes()
+"""This module's routes below the project."""
 
 
 @root.get("/v1.0", Rule.PUBLIC)
@@ -26,17 +29,21 @@ async def show_version(call: Call) -> Json:
 
 @root.get("/", Rule.PUBLIC)
 async def list_versions(call: Call) -> Json:
-    return {"versions": [(await show_version(call))["version"]]}
+    document = await show_version(call)
+    return {"versions": [document["version"]]}
 
 
 @routes.get("/limits", Rule.READER)
 async def show_limits(call: Call) -> Json:
+    """Return the project's quotas of instances and backups. -1 means no limit."""
     limits = (await call.ask(ShowNetworkQuota(call.project))).limits
     counts = {"max_instances": limits.get("databases", -1), "max_backups": limits.get("database_backups", -1)}
     return {"limits": [{"verb": "ABSOLUTE", **counts}]}
 
 
 def _in_project(route: Route) -> Route:
+    """Return the route below `/v1.0/{scope}`, with a check that the scope is the token's project."""
+
     async def handle(call: Call) -> Json | Response | None:
         check_scope(call)
         return await route.handler(call)
@@ -44,6 +51,7 @@ def _in_project(route: Route) -> Route:
     return replace(route, path="/v1.0/{scope}" + route.path, handler=handle)
 
 
-root.all += [_in_project(route) for table in (routes, *routes_beside(__name__, Routes)) for route in table.all]
+for _table in (routes, *routes_beside(__name__, Routes)):
+    root.all += [_in_project(route) for route in _table.all]
 
 API: Final = Api("database", [root], fault_body, quota_status=413)

@@ -16,8 +16,9 @@ routes = Routes()
 
 
 def _view(backup: DatabaseBackupRecord) -> Json:
+    """Return a backup as Trove's JSON."""
     version_id = id_of(backup.engine, backup.version)
-    return {
+    view: Json = {
         "id": backup.id,
         "name": displayed(backup),
         "description": backup.description or None,
@@ -30,25 +31,34 @@ def _view(backup: DatabaseBackupRecord) -> Json:
         "locationRef": None,
         "created": time_of(backup.created_s),
         "updated": time_of(backup.moment_s or backup.created_s),
-        **({"fault": backup.fault} if backup.fault else {}),
     }
+    if backup.fault:
+        view["fault"] = backup.fault
+    return view
 
 
 async def _find(call: Call) -> DatabaseBackupRecord:
-    for found in await call.ask(ListDatabaseBackups(searched_project(call), id=call.path("database_backup"))):
-        return found
-    raise ApiError(404, f"there is no database backup with the ID {call.path('database_backup')!r}")
+    """Return the backup that the path names, or raise ApiError with 404."""
+    backup_id = call.path("database_backup")
+    found = await call.ask(ListDatabaseBackups(searched_project(call), id=backup_id))
+    if not found:
+        raise ApiError(404, f"there is no database backup with the ID {backup_id!r}")
+    return found[0]
 
 
 @routes.get("/backups", Rule.READER)
 async def list_backups(call: Call) -> Json:
+    """List the project's named backups. An administrator can ask for those of another project, or of all."""
     query = call.query.only("limit", "marker", "datastore", "instance_id", "all_projects", "project_id")
-    project = query.text("project_id", "") or ("" if query.flag("all_projects", False) else call.project)
+    project = query.text("project_id", "")
+    if not project and not query.flag("all_projects", False):
+        project = call.project
     if project != call.project and not call.admin:
         raise ApiError(403, "the backups of other projects need the role admin")
     found = await call.ask(ListDatabaseBackups(project, query.text("instance_id", "")))
     engine = query.text("datastore", "")
-    return paged(call, "backups", [_view(each) for each in found if engine in ("", each.engine, id_of(each.engine))])
+    views = [_view(each) for each in found if engine in ("", each.engine, id_of(each.engine))]
+    return paged(call, "backups", views)
 
 
 @routes.get(f"{INSTANCE}/backups", Rule.READER)
@@ -68,10 +78,10 @@ async def create_backup(call: Call) -> Json:
     request = CreateDatabaseBackup(
         body.text("name"),
         instance.project,
-        instance.id,
-        body.text("description", ""),
-        body.flag("incremental", False),
-        body.text("parent_id", ""),
+        instance=instance.id,
+        description=body.text("description", ""),
+        is_incremental=body.flag("incremental", False),
+        parent=body.text("parent_id", ""),
         any_name=True,
     )
     with references():

@@ -32,6 +32,7 @@ routes = Routes()
 
 
 def _texts(body: Fields) -> dict[str, str]:
+    """Return the `values` of a request's body as the texts that PostgreSQL's settings take."""
     values = body.part("values")
 
     def text(name: str, value: object) -> str:
@@ -43,20 +44,22 @@ def _texts(body: Fields) -> dict[str, str]:
 
 
 def _values(settings: Mapping[str, str], stores: tuple[Datastore, ...]) -> Json:
-    """A number with a unit stays text."""
+    """Return settings with JSON's booleans and numbers, as Trove shows them. A number with a unit stays text."""
     types = {each.name: each.type for store in stores for each in store.settings}
 
     def value(name: str, text: str) -> object:
         if types.get(name) == "boolean":
             return {"on": True, "off": False}.get(text, text)
-        return json.loads(text) if types.get(name) != "string" and _NUMBER.fullmatch(text) else text
+        is_number = types.get(name) != "string" and _NUMBER.fullmatch(text)
+        return json.loads(text) if is_number else text
 
     return {name: value(name, text) for name, text in settings.items()}
 
 
 def _view(details: ConfigurationDetails, stores: tuple[Datastore, ...]) -> Json:
+    """Return a configuration as Trove's JSON."""
     record = details.record
-    numbers = (each.full_version for each in stores if (each.engine, each.version) == (record.engine, record.version))
+    numbers = (each.full_version for each in stores if each.engine == record.engine and each.version == record.version)
     return {
         "id": record.id,
         "name": displayed(record),
@@ -73,16 +76,19 @@ def _view(details: ConfigurationDetails, stores: tuple[Datastore, ...]) -> Json:
 
 
 async def _find(call: Call) -> ConfigurationDetails:
+    """Return the configuration that the path names, or raise ApiError with 404."""
     wanted = call.path("configuration")
-    for found in await call.ask(ListDatabaseConfigurations(searched_project(call), wanted)):
-        return found
-    raise ApiError(404, f"there is no database configuration with the ID {wanted!r}")
+    found = await call.ask(ListDatabaseConfigurations(searched_project(call), wanted))
+    if not found:
+        raise ApiError(404, f"there is no database configuration with the ID {wanted!r}")
+    return found[0]
 
 
 @routes.get("/configurations", Rule.READER)
 async def list_configurations(call: Call) -> Json:
     call.query.only("limit", "marker")
-    found, stores = await call.ask(ListDatabaseConfigurations(call.project)), await call.ask(ListDatastores())
+    found = await call.ask(ListDatabaseConfigurations(call.project))
+    stores = await call.ask(ListDatastores())
     return paged(call, "configurations", [_view(each, stores) for each in found])
 
 
@@ -94,23 +100,30 @@ async def create_configuration(call: Call) -> Json:
         body.text("name"), call.project, _texts(body), body.text("description", ""), engine, version, any_name=True
     )
     with references():
-        return {"configuration": _view(await call.ask(request), await call.ask(ListDatastores()))}
+        details = await call.ask(request)
+        stores = await call.ask(ListDatastores())
+    return {"configuration": _view(details, stores)}
 
 
 @routes.get(CONFIGURATION, Rule.READER)
 async def show_configuration(call: Call) -> Json:
-    return {"configuration": _view(await _find(call), await call.ask(ListDatastores()))}
+    details = await _find(call)
+    stores = await call.ask(ListDatastores())
+    return {"configuration": _view(details, stores)}
 
 
 @routes.get(f"{CONFIGURATION}/instances", Rule.READER)
 async def list_its_instances(call: Call) -> Json:
-    return paged(call, "instances", [{"id": key, "name": name} for key, name in (await _find(call)).instances])
+    """List the instances that use a configuration."""
+    details = await _find(call)
+    views = [{"id": instance_id, "name": name} for instance_id, name in details.instances]
+    return paged(call, "instances", views)
 
 
 @routes.put(CONFIGURATION, Rule.MEMBER, 202)
 @routes.patch(CONFIGURATION, Rule.MEMBER)
 async def update_configuration(call: Call) -> None:
-    """PUT replaces the values, and PATCH adds to them."""
+    """Change a configuration, and wait a while until its instances follow. PUT replaces the values; PATCH adds to them."""
     record = (await _find(call)).record
     body = (await call.body("configuration")).only("name", "description", "values")
     request = UpdateDatabaseConfiguration(
@@ -122,7 +135,9 @@ async def update_configuration(call: Call) -> None:
         description=body.text("description", "") if "description" in body else None,
         any_name=True,
     )
-    await await_settled(call, record.project, *(key for key, _ in (await call.ask(request)).instances))
+    details = await call.ask(request)
+    instance_ids = [instance_id for instance_id, _ in details.instances]
+    await await_settled(call, record.project, *instance_ids)
 
 
 @routes.delete(CONFIGURATION, Rule.MEMBER, 202)
@@ -133,9 +148,12 @@ async def delete_configuration(call: Call) -> None:
 
 @routes.get(f"{INSTANCE}/configuration", Rule.READER)
 async def show_instance_settings(call: Call) -> Json:
-    """Those of its group, and its own over them."""
-    record, settings = (await find_instance(call)).record, dict[str, str]()
+    """Return an instance's settings: those of its configuration group, overridden by its own."""
+    record = (await find_instance(call)).record
+    settings: dict[str, str] = {}
     if record.configuration_id:
         for group in await call.ask(ListDatabaseConfigurations(record.project, record.configuration_id)):
             settings |= group.record.settings
-    return {"instance": {"configuration": _values({**settings, **record.settings}, await call.ask(ListDatastores()))}}
+    settings |= record.settings
+    stores = await call.ask(ListDatastores())
+    return {"instance": {"configuration": _values(settings, stores)}}

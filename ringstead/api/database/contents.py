@@ -30,34 +30,42 @@ routes = Routes(INSTANCE)
 
 
 def new_databases(body: Fields) -> tuple[LogicalDatabase, ...]:
+    """Parse the list `databases` of a request's body."""
     given = [each.only("name", "character_set", "collate") for each in body.parts("databases")]
-    return tuple(LogicalDatabase(e.text("name"), e.text("character_set", ""), e.text("collate", "")) for e in given)
+    return tuple(
+        LogicalDatabase(each.text("name"), each.text("character_set", ""), each.text("collate", "")) for each in given
+    )
 
 
 def new_users(body: Fields) -> tuple[NewUser, ...]:
+    """Parse the list `users` of a request's body."""
     given = [each.only("name", "password", "databases", host=ANY_HOST) for each in body.parts("users")]
     return tuple(NewUser(each.text("name"), _filled(each, "password"), _database_names(each)) for each in given)
 
 
 def _database_names(body: Fields) -> tuple[str, ...]:
+    """Return the names in the list `databases` of a request's body."""
     return tuple(each.only("name").text("name") for each in body.parts("databases"))
 
 
 def _filled(fields: Fields, name: str) -> str:
-    """The service takes an empty password or name as no change."""
-    if not (value := fields.text(name)):
+    """Return a text field, and refuse an empty one. The service would take an empty password or name as no change."""
+    value = fields.text(name)
+    if not value:
         raise fields.wrong(name, "must not be empty")
     return value
 
 
-def _listed(body: Fields, name: str) -> Fields:
+async def _body_with_list(call: Call, name: str) -> Fields:
+    """Return the request's body, whose only field must be a list of this name with at least one item."""
+    body = await call.body()
     if not body.only(name).parts(name):
         raise body.wrong(name, "must have at least one item")
     return body
 
 
 async def _target(call: Call) -> tuple[str, str]:
-    """The instance's ID and project."""
+    """Return the ID and the project of the instance that the path names."""
     record = (await find_instance(call)).record
     return record.id, record.project
 
@@ -72,7 +80,8 @@ async def list_databases(call: Call) -> Json:
 @routes.post("/databases", Rule.MEMBER, 202)
 async def add_databases(call: Call) -> None:
     target = await _target(call)
-    await call.ask(AddLogicalDatabases(*target, new_databases(_listed(await call.body(), "databases"))))
+    body = await _body_with_list(call, "databases")
+    await call.ask(AddLogicalDatabases(*target, new_databases(body)))
 
 
 @routes.delete("/databases/{database_name}", Rule.MEMBER, 202)
@@ -81,10 +90,12 @@ async def delete_database(call: Call) -> None:
 
 
 def _user(user: DatabaseUser) -> Json:
+    """Return a user as Trove's JSON."""
     return {"name": user.name, "host": ANY_HOST, "databases": [{"name": each} for each in user.databases]}
 
 
 def _user_name(call: Call) -> str:
+    """Return the user's name in the path, without Trove's suffix `@%`."""
     return call.path("user_name").removesuffix(f"@{ANY_HOST}")
 
 
@@ -98,16 +109,18 @@ async def list_users(call: Call) -> Json:
 async def add_users(call: Call) -> None:
     target = await _target(call)
     with references():
-        await call.ask(AddDatabaseUsers(*target, new_users(_listed(await call.body(), "users"))))
+        body = await _body_with_list(call, "users")
+        await call.ask(AddDatabaseUsers(*target, new_users(body)))
 
 
 @routes.put("/users", Rule.MEMBER, 202)
 async def change_passwords(call: Call) -> None:
+    """Change the passwords of several users, one after the other. The whole body is checked first."""
     target = await _target(call)
-    given = [
-        each.only("name", "password", host=ANY_HOST) for each in _listed(await call.body(), "users").parts("users")
-    ]
-    for name, password in [(each.text("name"), _filled(each, "password")) for each in given]:
+    body = await _body_with_list(call, "users")
+    given = [each.only("name", "password", host=ANY_HOST) for each in body.parts("users")]
+    passwords = [(each.text("name"), _filled(each, "password")) for each in given]
+    for name, password in passwords:
         await call.ask(UpdateDatabaseUser(*target, name, password))
 
 
@@ -121,9 +134,12 @@ async def show_user(call: Call) -> Json:
 
 @routes.put("/users/{user_name}", Rule.MEMBER, 202)
 async def update_user(call: Call) -> None:
-    target, body = await _target(call), (await call.body("user")).only("name", "password", host=ANY_HOST)
-    password, name = (_filled(body, each) if each in body else "" for each in ("password", "name"))
-    await call.ask(UpdateDatabaseUser(*target, _user_name(call), password, name))
+    """Change a user's password or name."""
+    target = await _target(call)
+    body = (await call.body("user")).only("name", "password", host=ANY_HOST)
+    password = _filled(body, "password") if "password" in body else ""
+    new_name = _filled(body, "name") if "name" in body else ""
+    await call.ask(UpdateDatabaseUser(*target, _user_name(call), password, new_name))
 
 
 @routes.delete("/users/{user_name}", Rule.MEMBER, 202)
@@ -133,29 +149,38 @@ async def delete_user(call: Call) -> None:
 
 @routes.get("/users/{user_name}/databases", Rule.READER)
 async def list_access(call: Call) -> Json:
-    return {"databases": (await show_user(call))["user"]["databases"]}
+    """List the databases in which a user has all rights."""
+    shown = await show_user(call)
+    return {"databases": shown["user"]["databases"]}
 
 
 @routes.put("/users/{user_name}/databases", Rule.MEMBER, 202)
 async def grant_access(call: Call) -> None:
-    target, names = await _target(call), _database_names(_listed(await call.body(), "databases"))
+    """Give a user all rights in the databases that the body lists."""
+    target = await _target(call)
+    names = _database_names(await _body_with_list(call, "databases"))
     await call.ask(UpdateDatabaseUser(*target, _user_name(call), granted=names))
 
 
 @routes.delete("/users/{user_name}/databases/{database_name}", Rule.MEMBER, 202)
 async def revoke_access(call: Call) -> None:
-    await call.ask(UpdateDatabaseUser(*await _target(call), _user_name(call), revoked=(call.path("database_name"),)))
+    """Take a user's rights in one database away."""
+    target = await _target(call)
+    await call.ask(UpdateDatabaseUser(*target, _user_name(call), revoked=(call.path("database_name"),)))
 
 
 @routes.get("/root", Rule.READER)
 async def show_root(call: Call) -> Json:
+    """Tell whether the superuser can log in, as the guest has last reported."""
     return {"rootEnabled": (await find_instance(call)).record.report.has_root}
 
 
 @routes.post("/root", Rule.MEMBER)
 async def enable_root(call: Call) -> Json:
-    """This answer is the only copy of a generated password."""
-    target, body = await _target(call), Fields(await call.json(may_be_empty=True) or {}).only("password")
+    """Let the superuser log in with the given password, or a generated one. The answer is the only copy of that."""
+    target = await _target(call)
+    given = await call.json(may_be_empty=True)
+    body = Fields(given or {}).only("password")
     password = body.text("password", "") or secrets.token_hex(16)
     await call.ask(SetDatabaseRoot(*target, password))
     return {"user": {"name": "root", "password": password}}

@@ -15,7 +15,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.database.forms import links
 from ringstead_common.messages import short
-from scheduler.answers.databases import Datastore
+from scheduler.answers.databases import Datastore, Setting
 from scheduler.records.types import FlavorRecord
 from scheduler.requests.databases import ListDatastores
 from scheduler.requests.images import ListFlavors
@@ -24,11 +24,15 @@ routes = Routes()
 
 
 def id_of(engine: str, version: str = "") -> str:
+    """Return the UUID of a datastore, or of one of its major versions. It follows from the names."""
     return str(uuid.uuid5(uuid.NAMESPACE_URL, f"ringstead:datastore:{engine}:{version}"))
 
 
 async def versions_of(call: Call, engine: str = "", version: str = "", status: int = 404) -> list[Datastore]:
-    """Those that match these names or IDs, the newest first. Raises ApiError with `status` if there is none."""
+    """Return the versions that match an engine and a version, each a name or an ID, the newest first.
+
+    An empty one matches all. Raises ApiError with `status` if there is none.
+    """
     offered = await call.ask(ListDatastores())
     found = [
         each
@@ -41,40 +45,50 @@ async def versions_of(call: Call, engine: str = "", version: str = "", status: i
     if not offered:
         raise ApiError(status, "there is no datastore yet; an administrator adds one with `ringstead database image`")
     choices = ", ".join(f"{each.engine} {each.version}" for each in offered)
-    raise ApiError(status, f"there is no datastore {short(f'{engine} {version}'.strip())!r}; use {choices}")
+    wanted = f"{engine} {version}".strip()
+    raise ApiError(status, f"there is no datastore {short(wanted)!r}; use {choices}")
 
 
 async def wanted_datastore(call: Call, body: Fields) -> tuple[str, str]:
-    """The engine and the major version in a body's `datastore`. What it leaves open is empty."""
+    """Return the engine and the major version that a body's `datastore` asks for. What it leaves open is empty."""
     given = body.part("datastore", required=False).only("type", "version", "version_number")
-    engine, version, number = (given.text(name, "") for name in ("type", "version", "version_number"))
+    engine = given.text("type", "")
+    version = given.text("version", "")
+    number = given.text("version_number", "")
     if not (engine or version or number):
         return "", ""
     found = await versions_of(call, engine, version, 400)
     for each in found:
         if number in ("", each.full_version):
-            return each.engine, each.version if version or number else ""
-    raise given.wrong("version_number", f"must be one of {', '.join(each.full_version for each in found)}")
+            major = each.version if version or number else ""
+            return each.engine, major
+    numbers = ", ".join(each.full_version for each in found)
+    raise given.wrong("version_number", f"must be one of {numbers}")
 
 
 async def _in_path(call: Call) -> list[Datastore]:
+    """Return the versions that the path's datastore and version match, the newest first. Raises ApiError with 404."""
     path = Fields(call.request.path_params)
     return await versions_of(call, path.text("datastore", ""), path.text("version", ""))
 
 
 def _version(call: Call, store: Datastore) -> Json:
+    """Return a datastore's version as Trove's JSON. Administrators also see its image."""
     version_id = id_of(store.engine, store.version)
-    return {
+    view: Json = {
         "id": version_id,
         "name": store.version,
         "version": store.full_version,
         "datastore": id_of(store.engine),
         "links": links(call, f"datastores/versions/{version_id}"),
-        **({"active": True, "image": store.image_id} if call.admin else {}),
     }
+    if call.admin:
+        view |= {"active": True, "image": store.image_id}
+    return view
 
 
 def _datastore(call: Call, versions: list[Datastore]) -> Json:
+    """Return an engine with these versions, the newest first, as Trove's JSON."""
     newest = versions[0]
     return {
         "id": id_of(newest.engine),
@@ -109,21 +123,25 @@ async def show_version(call: Call) -> Json:
     return {"version": _version(call, (await _in_path(call))[0])}
 
 
+def _parameter(store: Datastore, setting: Setting) -> Json:
+    """Return a setting that users may change as Trove's JSON."""
+    view: Json = {
+        "name": setting.name,
+        "type": setting.type,
+        "restart_required": setting.needs_restart,
+        "datastore_version_id": id_of(store.engine, store.version),
+    }
+    if setting.type in ("integer", "float"):
+        view |= {"min": setting.low, "max": setting.high}
+    return view
+
+
 @routes.get("/datastores/versions/{version}/parameters", Rule.READER)
 @routes.get("/datastores/{datastore}/versions/{version}/parameters", Rule.READER)
 async def list_parameters(call: Call) -> Json:
+    """List the settings that users may change in a version."""
     store = (await _in_path(call))[0]
-    parameters = [
-        {
-            "name": each.name,
-            "type": each.type,
-            "restart_required": each.needs_restart,
-            "datastore_version_id": id_of(store.engine, store.version),
-            **({"min": each.low, "max": each.high} if each.type in ("integer", "float") else {}),
-        }
-        for each in store.settings
-    ]
-    return {"configuration-parameters": parameters}
+    return {"configuration-parameters": [_parameter(store, each) for each in store.settings]}
 
 
 @routes.get("/datastores/versions/{version}/parameters/{parameter}", Rule.READER)
@@ -137,7 +155,7 @@ async def show_parameter(call: Call) -> Json:
 
 
 def _flavor(call: Call, flavor: FlavorRecord) -> Json:
-    """Trove's `id` is a number or null. Clients then read `str_id`."""
+    """Return a flavor as Trove's JSON. Its `id` can only be a number or null, so clients read `str_id`."""
     return {
         "id": None,
         "str_id": flavor.id,
@@ -157,12 +175,14 @@ async def list_flavors(call: Call) -> Json:
 
 @routes.get("/datastores/{datastore}/versions/{version}/flavors", Rule.READER)
 async def list_version_flavors(call: Call) -> Json:
+    """List the flavors for a version that exists. Those are all flavors."""
     await _in_path(call)
     return await list_flavors(call)
 
 
 @routes.get("/flavors/{flavor}", Rule.READER)
 async def show_flavor(call: Call) -> Json:
-    for flavor in await call.ask(ListFlavors(call.path("flavor"))):
-        return {"flavor": _flavor(call, flavor)}
-    raise ApiError(404, f"there is no flavor {call.path('flavor')!r}")
+    found = await call.ask(ListFlavors(call.path("flavor")))
+    if not found:
+        raise ApiError(404, f"there is no flavor {call.path('flavor')!r}")
+    return {"flavor": _flavor(call, found[0])}

@@ -17,23 +17,33 @@ INSTANCE: Final = "/instances/{instance}"
 
 
 def links(call: Call, path: str) -> list[Json]:
+    """Return Trove's `links` for the resource at this path below the caller's project."""
     return [{"rel": "self", "href": f"{call.url}/database/v1.0/{quote(call.project, '')}/{quote(path)}"}]
 
 
 def time_of(time_s: float) -> str:
-    """2026-12-17T00:00:00. gophercloud rejects a zone here."""
+    """Write a time in UTC as `2026-12-17T00:00:00`. gophercloud rejects a zone here."""
     return time_z(time_s)[:-1]
 
 
 def paged(call: Call, name: str, items: list[Json], key: str = "id") -> Json:
-    """python-troveclient looks for the next page in `links`, and gophercloud in `NAME_links`."""
-    found = listing(call, name, items, key)
-    return found | ({"links": found[f"{name}_links"]} if f"{name}_links" in found else {})
+    """Return the page of a list that the query asks for, with the link to the next page under two names.
+
+    python-troveclient looks for it in `links`, and gophercloud in `NAME_links`.
+    """
+    page = listing(call, name, items, key)
+    if f"{name}_links" in page:
+        page["links"] = page[f"{name}_links"]
+    return page
 
 
 async def find_instance(call: Call, instance_id: str = "") -> DatabaseDetails:
-    """By default the one in the path. Administrators find it in any project."""
+    """Return the instance of this ID, by default the path's, or raise ApiError with 404.
+
+    Administrators find it in any project.
+    """
     instance_id = instance_id or call.path("instance")
-    for found in await call.ask(ListDatabases(searched_project(call), instance_id)):
-        return found
-    raise ApiError(404, f"there is no database instance with the ID {short(instance_id)!r}")
+    found = await call.ask(ListDatabases(searched_project(call), instance_id))
+    if not found:
+        raise ApiError(404, f"there is no database instance with the ID {short(instance_id)!r}")
+    return found[0]

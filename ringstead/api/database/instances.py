@@ -54,7 +54,10 @@ routes = Routes()
 
 
 def _statuses(details: DatabaseDetails) -> Json:
-    """Trove has no status for a change of settings or access. Terraform fails on any but `BUILD` while it waits."""
+    """Return Trove's `status` and `operating_status` of an instance.
+
+    Trove has no status for a change of settings or access. That is `BUILD`, because Terraform fails on any other.
+    """
     record = details.record
     if record.state is not DatabaseState.ACTIVE or not details.is_settled:
         return {"status": _STATUSES.get(record.state, "BUILD"), "operating_status": ""}
@@ -65,9 +68,14 @@ def _statuses(details: DatabaseDetails) -> Json:
 
 
 def _view(call: Call, details: DatabaseDetails) -> Json:
-    record, report = details.record, details.record.report
-    addresses = [{"type": "private", "address": details.address, "network": record.network_id}]
-    addresses += [{"type": "public", "address": details.public_address}]
+    """Return an instance as Trove's JSON. Administrators also see its project, server and volume."""
+    record = details.record
+    report = record.report
+    addresses = []
+    if details.address:
+        addresses.append({"type": "private", "address": details.address, "network": record.network_id})
+    if details.public_address:
+        addresses.append({"type": "public", "address": details.public_address})
     view: Json = {
         "id": record.id,
         "name": displayed(record),
@@ -82,7 +90,7 @@ def _view(call: Call, details: DatabaseDetails) -> Json:
         "service_status_updated": time_of(report.at_s or record.created_s),
         "links": links(call, f"instances/{record.id}"),
     }
-    if addresses := [each for each in addresses if each["address"]]:
+    if addresses:
         view |= {"addresses": addresses, "ip": [each["address"] for each in addresses]}
     if details.host_name:
         view["hostname"] = details.host_name
@@ -99,8 +107,10 @@ def _view(call: Call, details: DatabaseDetails) -> Json:
 
 
 async def _list(call: Call, project: str) -> Json:
-    found = sorted(await call.ask(ListDatabases(project)), key=lambda each: -each.record.created_s)
-    return paged(call, "instances", [_view(call, each) for each in found])
+    """Return a page of a project's instances, the newest first. An empty project means all."""
+    found = await call.ask(ListDatabases(project))
+    newest_first = sorted(found, key=lambda each: -each.record.created_s)
+    return paged(call, "instances", [_view(call, each) for each in newest_first])
 
 
 @routes.get("/instances", Rule.READER)
@@ -122,29 +132,34 @@ async def show_instance(call: Call) -> Json:
 
 
 def _flavor(fields: Fields) -> str:
-    """Trove takes a number, an ID or a link."""
+    """Return the flavor that `flavorRef` names. Trove takes a number, an ID or a link."""
     value = fields.values.get("flavorRef")
     return str(value) if isinstance(value, int) else fields.text("flavorRef").rpartition("/")[2]
 
 
 def _size_bytes(volume: Fields) -> int:
+    """Return a volume's `size`, which is in GiB, as bytes."""
     return volume.integer("size", minimum=1) * GIB
 
 
 async def _volume_type(call: Call, volume: Fields) -> str:
+    """Return the volume's `type` as the controller names it. An unknown one is ApiError with 400."""
     try:
-        return stored_type((await find_type(call, volume.text("type", "") or DEFAULT_TYPE))["name"])
+        found = await find_type(call, volume.text("type", "") or DEFAULT_TYPE)
+        return stored_type(found["name"])
     except ApiError as error:
         raise ApiError(400, str(error)) from None
 
 
 def _refuse_replicas(body: Fields) -> None:
+    """Raise ApiError if the body asks for a replica."""
     for name in _REPLICA_FIELDS:
         if body.values.get(name) is not None:
             raise body.wrong(name, "is not supported: there are no replicas")
 
 
 def _nic(body: Fields) -> Fields:
+    """Return the one item of the body's `nics`, or empty fields if there is none."""
     nics = body.parts("nics") or [Fields({})]
     if len(nics) > 1:
         raise body.wrong("nics", "must have one item: an instance is on one network")
@@ -153,6 +168,7 @@ def _nic(body: Fields) -> Fields:
 
 @routes.post("/instances", Rule.MEMBER)
 async def create_instance(call: Call) -> Json:
+    """Create an instance: an empty one, or a restore of the backup in `restorePoint`."""
     body = await call.body("instance")
     _refuse_replicas(body)
     body.only(
@@ -161,13 +177,15 @@ async def create_instance(call: Call) -> Json:
         modules=[],
         region_name=call.backend.config.region,
     )
-    nic, volume = _nic(body), body.part("volume").only("size", "type")
+    nic = _nic(body)
+    volume = body.part("volume").only("size", "type")
     access = body.part("access", required=False).only("is_public", "allowed_cidrs")
     restore_point = body.part("restorePoint", required=False).only("backupRef")
     backup = restore_point.text("backupRef", "").rpartition("/")[2]
     if restore_point.values and not backup:
         raise restore_point.wrong("backupRef", "must be the ID of a backup")
     is_public = access.flag("is_public", False)
+    default_allowed = EVERYBODY if is_public else None
     engine, version = await wanted_datastore(call, body)
     with references():
         request = CreateDatabase(
@@ -178,7 +196,7 @@ async def create_instance(call: Call) -> Json:
             network=nic.text("network_id", nic.text("net-id", "")),
             subnet=nic.text("subnet_id", ""),
             address=nic.text("ip_address", nic.text("v4-fixed-ip", "")),
-            allowed=access.texts("allowed_cidrs") or (EVERYBODY if is_public else None),
+            allowed=access.texts("allowed_cidrs") or default_allowed,
             is_public=is_public,
             engine=engine,
             version=version,
@@ -194,22 +212,32 @@ async def create_instance(call: Call) -> Json:
 
 
 def _changed_access(record: DatabaseRecord, access: Fields) -> tuple[bool, tuple[str, ...] | None]:
-    """Without CIDRs, an instance that becomes public opens to everybody, and one that becomes private closes again."""
+    """Return whether an instance is public after an update, and who may connect then. None leaves that as it is.
+
+    Without CIDRs, an instance that becomes public opens to everybody, and one that becomes private closes again.
+    """
     was_public = bool(record.public_network_id)
     is_public = access.flag("is_public", was_public)
     if cidrs := access.texts("allowed_cidrs"):
         return is_public, cidrs
     is_emptied = access.values.get("allowed_cidrs") is not None
-    if is_public:
-        return True, EVERYBODY if is_emptied or not was_public else None
-    return False, (record.network_id,) if is_emptied or (was_public and record.allowed == EVERYBODY) else None
+    if is_public and (is_emptied or not was_public):
+        return True, EVERYBODY
+    was_open = was_public and record.allowed == EVERYBODY
+    if not is_public and (is_emptied or was_open):
+        return False, (record.network_id,)
+    return is_public, None
 
 
 @routes.put(INSTANCE, Rule.MEMBER, 202)
 @routes.patch(INSTANCE, Rule.MEMBER, 202)
 async def update_instance(call: Call) -> None:
-    """An empty object detaches the configuration, as in Trove."""
-    record, body = (await find_instance(call)).record, await call.body("instance")
+    """Change an instance's name, configuration or access, or upgrade it.
+
+    An empty object detaches the configuration, as in Trove.
+    """
+    record = (await find_instance(call)).record
+    body = await call.body("instance")
     if "replica_of" in body or "slave_of" in body:
         raise ApiError(400, "there are no replicas, so none can be detached")
     if "datastore_version" in body:
@@ -217,13 +245,14 @@ async def update_instance(call: Call) -> None:
     body.only("name", "configuration", "access")
     access = body.part("access", required=False).only("is_public", "allowed_cidrs")
     is_public, allowed = _changed_access(record, access) if access.values else (None, None)
+    sets_configuration = "configuration" in body or not body.values
     request = UpdateDatabase(
         record.id,
         record.project,
         new_name=body.text("name") if "name" in body else None,
         allowed=allowed,
         is_public=is_public,
-        configuration=body.text("configuration", "") if "configuration" in body or not body.values else None,
+        configuration=body.text("configuration", "") if sets_configuration else None,
         any_name=True,
     )
     with references():
@@ -232,18 +261,23 @@ async def update_instance(call: Call) -> None:
 
 
 async def await_settled(call: Call, project: str, *instance_ids: str) -> None:
-    """Wait up to SETTLE_S. After that, the status tells that the change goes on."""
+    """Wait up to SETTLE_S until these instances have carried out their changes. After that, their status tells."""
     with trio.move_on_after(SETTLE_S):
         for instance_id in instance_ids:
             with suppress(ServiceError):  # the change is recorded, whatever has happened since
-                while not (await call.ask(ShowDatabase(instance_id, project, SETTLE_S))).is_settled:
-                    pass
+                is_settled = False
+                while not is_settled:
+                    details = await call.ask(ShowDatabase(instance_id, project, wait_s=SETTLE_S))
+                    is_settled = details.is_settled
 
 
 async def _upgrade(call: Call, record: DatabaseRecord, wanted: str) -> None:
-    """Trove's clients expect the same instance afterwards, which a new major version would not be."""
-    version = (await versions_of(call, record.engine, wanted, 400))[0].version
-    if version != record.version:
+    """Upgrade an instance within its major version, and refuse another one.
+
+    Trove's clients expect the same instance afterwards, which a new major version would not be.
+    """
+    versions = await versions_of(call, record.engine, wanted, 400)
+    if versions[0].version != record.version:
         raise ApiError(
             400, f"another major version needs a new instance; use `ringstead database upgrade {record.name}`"
         )
@@ -252,8 +286,12 @@ async def _upgrade(call: Call, record: DatabaseRecord, wanted: str) -> None:
 
 @routes.post(f"{INSTANCE}/action", Rule.MEMBER, 202)
 async def act(call: Call) -> None:
-    """Clients force a deletion with `reset_status`. It ends the wait of one that has begun; no other status sticks."""
-    record, body = (await find_instance(call)).record, await call.body()
+    """Run the action that the body names: `restart`, `resize` or `reset_status`.
+
+    Clients force a deletion with `reset_status`. It ends the wait of one that has begun; no other status sticks.
+    """
+    record = (await find_instance(call)).record
+    body = await call.body()
     match list(body.values):
         case ["restart"]:
             await call.ask(RestartDatabase(record.id, record.project))

@@ -37,11 +37,13 @@ _DELETE: Final = Form(
 
 
 def _datastore_text(store: Datastore) -> str:
+    """Name a version for the form, such as `PostgreSQL 17 with vector`."""
     text = engine_text(store.engine, store.version)
     return f"{text} with {' and '.join(store.extensions)}" if store.extensions else text
 
 
 async def _create_form(visit: Visit) -> Form:
+    """Return the form for a new instance. Raises Refused if this cloud can't create one."""
     if notice := await obstacle(visit):
         raise Refused(f"{notice.text}.", 409)
     versions = {one.version: _datastore_text(one) for one in await visit.ask(databases.ListDatastores())}
@@ -68,6 +70,7 @@ async def _create_form(visit: Visit) -> Form:
 
 @routes.action("/databases/create", "Create instance", cloud("database.create"), form=_create_form)
 async def create(visit: Visit) -> Done:
+    """Create an instance with one database and one user, and show that user's generated password."""
     database = visit.text("database")
     user = NewUser(visit.text("user"), new_password(), (database,))
     made = await visit.ask(
@@ -95,6 +98,7 @@ async def create(visit: Visit) -> Done:
 
 
 async def _access_form(visit: Visit) -> Form:
+    """Return the form for an instance's allowed clients and floating IP."""
     record = (await named_instance(visit)).record
     allowed = "\n".join(record.allowed)
     return Form(
@@ -107,16 +111,20 @@ async def _access_form(visit: Visit) -> Form:
 
 @routes.action("/databases/access", "Change access", cloud("database.set"), form=_access_form)
 async def access(visit: Visit) -> Done:
+    """Change who may connect to an instance, and whether it has a floating IP."""
     request = databases.UpdateDatabase(*target(visit), allowed=words(visit, "allowed"), is_public=visit.flag("public"))
-    return Done(f"Changing who can connect to {displayed((await visit.ask(request)).record)}")
+    changed = await visit.ask(request)
+    return Done(f"Changing who can connect to {displayed(changed.record)}")
 
 
 @routes.action("/databases/restart", "Restart", cloud("database.restart"), form=_RESTART, bulk=True)
 async def restart(visit: Visit) -> Done:
-    return Done(f"Restarting {displayed((await visit.ask(databases.RestartDatabase(*target(visit)))).record)}")
+    instance = await visit.ask(databases.RestartDatabase(*target(visit)))
+    return Done(f"Restarting {displayed(instance.record)}")
 
 
 async def _resize_form(visit: Visit) -> Form:
+    """Return the form for an instance's flavor, disk and growth limit."""
     record = (await named_instance(visit)).record
     flavors = {record.flavor: record.flavor} | await things.flavor_choices(visit, with_disk=False)
     return Form(
@@ -130,37 +138,45 @@ async def _resize_form(visit: Visit) -> Form:
 
 @routes.action("/databases/resize", "Resize", cloud("database.resize"), form=_resize_form)
 async def resize(visit: Visit) -> Done:
+    """Change an instance's growth limit, flavor and disk, as far as the form differs from what it has."""
     record = (await named_instance(visit)).record
-    flavor, size_bytes, size_bytes_max = (
-        visit.exact("flavor"),
-        visit.size_bytes("size"),
-        visit.size_bytes("size_max", 0),
-    )
+    flavor = visit.exact("flavor")
+    size_bytes = visit.size_bytes("size")
+    size_bytes_max = visit.size_bytes("size_max", 0)
     if size_bytes_max != record.size_bytes_max:
         await visit.ask(databases.UpdateDatabase(*target(visit), size_bytes_max=size_bytes_max))
-    if (flavor, size_bytes) == (record.flavor, record.size_bytes):
+    if flavor == record.flavor and size_bytes == record.size_bytes:
         return Done(f"Saved the largest disk of {displayed(record)}")
-    wanted = flavor * (flavor != record.flavor), size_bytes * (size_bytes != record.size_bytes)
-    await visit.ask(databases.ResizeDatabase(*target(visit), *wanted))
+    new_flavor = "" if flavor == record.flavor else flavor
+    new_size_bytes = 0 if size_bytes == record.size_bytes else size_bytes
+    await visit.ask(databases.ResizeDatabase(*target(visit), new_flavor, new_size_bytes))
     return Done(f"Resizing {displayed(record)}")
 
 
 async def _upgrade_form(visit: Visit) -> Form:
+    """Return the form that offers a newer image and the newer major versions. Raises Refused if there is neither."""
     instance = await named_instance(visit)
-    record, stores = instance.record, await visit.ask(databases.ListDatastores())
-    versions = {record.version: f"The image {instance.newer_image}, with a restart"} if instance.newer_image else {}
+    record = instance.record
+    stores = await visit.ask(databases.ListDatastores())
+    versions = {}
+    if instance.newer_image:
+        versions[record.version] = f"The image {instance.newer_image}, with a restart"
     newer = [one for one in stores if one.engine == record.engine and natural(one.version) > natural(record.version)]
     versions |= {one.version: f"{engine_text(one.engine, one.version)}, as a new instance" for one in newer}
     if not versions:
         raise Refused("It has the newest image. `ringstead database image` builds another.", 409)
-    copied = "For a new major version. It gets a copy of the data, and the old instance stays until you delete it."
-    name = Field("new_name", "Name of the new instance", value=f"{record.name}-new", help=copied)
-    return Form([select("version", "Upgrade to", versions), *[name] * bool(newer)])
+    fields = [select("version", "Upgrade to", versions)]
+    if newer:
+        copied = "For a new major version. It gets a copy of the data, and the old instance stays until you delete it."
+        fields.append(Field("new_name", "Name of the new instance", value=f"{record.name}-new", help=copied))
+    return Form(fields)
 
 
 @routes.action("/databases/upgrade", "Upgrade", cloud("database.upgrade"), form=_upgrade_form)
 async def upgrade(visit: Visit) -> Done:
-    old, version = (await named_instance(visit)).record, visit.text("version")
+    """Upgrade an instance in place, or copy it to a new one for a newer major version."""
+    old = (await named_instance(visit)).record
+    version = visit.text("version")
     new_name = "" if version == old.version else visit.text("new_name")
     new = (await visit.ask(databases.UpgradeDatabase(*target(visit), version, new_name))).record
     return Done(f"Upgrading {displayed(old)}", go=url("/databases/show", key_of(new)))
@@ -169,4 +185,5 @@ async def upgrade(visit: Visit) -> Done:
 @routes.action("/databases/delete", "Delete", cloud("database.delete"), form=_DELETE, danger=True, bulk=True)
 async def delete(visit: Visit) -> Done:
     record = (await visit.ask(databases.DeleteDatabase(*target(visit), visit.flag("force")))).record
-    return Done(f"Deleting {displayed(record)}", go=url("/databases") * visit.flag("leave"))
+    next_page = url("/databases") if visit.flag("leave") else ""
+    return Done(f"Deleting {displayed(record)}", go=next_page)

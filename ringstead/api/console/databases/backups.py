@@ -61,6 +61,7 @@ _FORGET: Final = Form(intro="Only its name is deleted. Its moment can be restore
 
 
 async def _repository(visit: Visit) -> RepositoryRecord:
+    """Return the repository that the visit's query names. Raises Refused if it is gone."""
     name, project = things.shown(visit)
     if found := await visit.ask(databases.ListDatabaseRepositories(project, name)):
         return found[0]
@@ -69,12 +70,17 @@ async def _repository(visit: Visit) -> RepositoryRecord:
 
 @routes.page("/databases/backups", "Backups", cloud(databases.ListDatabaseRepositories.action))
 async def show_backups(visit: Visit) -> Page:
+    """Show a repository's timeline and named backups, and its policy if its instance exists."""
     repository = await _repository(visit)
-    instance = next(iter(await visit.ask(databases.ListDatabases(repository.project, repository.id))), None)
+    instances = await visit.ask(databases.ListDatabases(repository.project, repository.id))
+    instance = instances[0] if instances else None
     named = await visit.ask(databases.ListDatabaseBackups(repository.project, repository.id))
-    bases = instance.record.report.base_backups if instance else ()
-    none = Notice("No moment can be restored", details=["That needs a base backup in the object store."])
-    blocks: list[Block] = [timeline(repository, bases, named, visit) if repository.latest_s else none]
+    blocks: list[Block] = []
+    if repository.latest_s:
+        bases = instance.record.report.base_backups if instance else ()
+        blocks.append(timeline(repository, bases, named, visit))
+    else:
+        blocks.append(Notice("No moment can be restored", details=["That needs a base backup in the object store."]))
     holes = [each for each in repository.description.holes if each.last_s > repository.earliest_s]
     if holes:
         spans = [
@@ -82,29 +88,37 @@ async def show_backups(visit: Visit) -> Page:
         ]
         blocks.append(Notice("Some of these moments can't be restored", details=spans))
     if instance:
-        page = instance_page(instance, [*blocks, _policy(instance.record), _named(named, key_of(repository), True)])
-    else:
-        page = _without_instance(repository, [*blocks, *[_named(named, key_of(repository), False)] * bool(named)])
+        blocks.append(_policy(instance.record))
+    if instance or named:
+        blocks.append(_named_table(named, key_of(repository), has_instance=instance is not None))
+    page = instance_page(instance, blocks) if instance else _without_instance(repository, blocks)
     return replace(page, scripts=["timeline.js"], styles=["timeline.css"])
 
 
 def _without_instance(repository: RepositoryRecord, blocks: Sequence[Block]) -> Page:
+    """Return the page of backups whose instance is deleted, or is at another site."""
     old = repository.description
     if repository.is_replica:
-        state, notice = "at another site", Notice("These backups are a copy from another site")
+        state = "at another site"
+        notice = Notice("These backups are a copy from another site")
     else:
+        state = "deleted"
         end = moment_text(old.deleted_s + old.retention_days * 86_400)
-        state, notice = "deleted", Notice(f"The instance is deleted. The last of its backups stay until {end}.")
+        notice = Notice(f"The instance is deleted. The last of its backups stay until {end}.")
     subtitle = (Badge(state), engine_text(old.engine, old.version))
     return Page(repository.name, [notice, *blocks], subtitle=subtitle, crumbs=CRUMBS)
 
 
 def _span(count: int, unit: str) -> str:
-    return f"{count} {unit}{'s' * (count != 1)}"
+    """Write a count with its unit, such as `1 day` or `7 days`."""
+    return f"1 {unit}" if count == 1 else f"{count} {unit}s"
 
 
 def _policy(record: DatabaseRecord) -> Block:
-    key, test, bases = key_of(record), record.last_test, record.report.base_backups
+    """Return the facts of an instance's backup policy and of its test restores, side by side."""
+    key = key_of(record)
+    test = record.last_test
+    bases = record.report.base_backups
     policy: dict[str, Cell] = {
         "Retention": _span(record.retention_days, "day"),
         "Base backups": f"every {_span(record.backup_every_hours, 'hour')}",
@@ -116,15 +130,17 @@ def _policy(record: DatabaseRecord) -> Block:
         "Last test": (results[test.passed], moment_text(test.at_s)) if test.at_s else "",
         "Result": Badge("running", "busy") if record.test_asked_s > test.at_s else as_sentence(test.text),
     }
+    test_buttons = [Button("/databases/backups/test", key)] if record.has_data else []
     return Beside(
         [
             Facts("Policy", policy, [Button("/databases/backups/policy", key)]),
-            Facts("Test restores", tests, [Button("/databases/backups/test", key)] * record.has_data),
+            Facts("Test restores", tests, test_buttons),
         ]
     )
 
 
-def _named(backups: Sequence[DatabaseBackupRecord], key: dict[str, str], has_instance: bool) -> Block:
+def _named_table(backups: Sequence[DatabaseBackupRecord], key: dict[str, str], *, has_instance: bool) -> Block:
+    """Return the table of named backups. Only with an instance can another one be taken."""
     return Table(
         backups,
         {
@@ -139,31 +155,38 @@ def _named(backups: Sequence[DatabaseBackupRecord], key: dict[str, str], has_ins
         key=lambda one: {**key, "backup": one.id},
         actions=["/databases/restore", "/databases/backups/delete"],
         offers=lambda one, path: one.state is DatabaseBackupState.COMPLETED or path.endswith("/delete"),
-        buttons=[Button("/databases/backups/create", key)] * has_instance,
+        buttons=[Button("/databases/backups/create", key)] if has_instance else [],
         name="backup-",
     )
 
 
 async def _moment_words(visit: Visit, repository: RepositoryRecord) -> str:
-    """How the choice was read. A living instance archives its log first, so its range ends now."""
-    if backup := visit.exact("backup", ""):
-        for each in await visit.ask(databases.ListDatabaseBackups(repository.project, id=backup)):
-            return f"the backup {displayed(each)}"
-        raise Refused("This backup no longer exists.", 404)
-    if (moment_s := chosen_moment(visit)) is None:
+    """Say in words which backup or moment the visit has chosen. Raises Refused if that can't be restored."""
+    if backup_id := visit.exact("backup", ""):
+        found = await visit.ask(databases.ListDatabaseBackups(repository.project, id=backup_id))
+        if not found:
+            raise Refused("This backup no longer exists.", 404)
+        return f"the backup {displayed(found[0])}"
+    moment_s = chosen_moment(visit)
+    if moment_s is None:
         return "the latest moment"
-    is_growing = not repository.is_replica and not repository.description.deleted_s
-    if not repository.earliest_s <= moment_s <= max(repository.latest_s, visit.backend.clock() * is_growing):
+    # A living instance archives its log first, so its range ends now.
+    is_living = not repository.is_replica and not repository.description.deleted_s
+    latest_s = max(repository.latest_s, visit.backend.clock()) if is_living else repository.latest_s
+    if not repository.earliest_s <= moment_s <= latest_s:
         first, last = map(moment_text, whole_seconds(repository))
         raise Refused(f"Choose a moment from {first} to {last}." if first else "No moment can be restored.")
-    return moment_text(moment_s).replace(" UTC", f"{moment_s % 1:.6f}"[1:].rstrip("0").rstrip(".") + " UTC")
+    fraction = f"{moment_s % 1:.6f}"[1:].rstrip("0").rstrip(".")  # such as ".25", or empty
+    return moment_text(moment_s).replace(" UTC", f"{fraction} UTC")
 
 
 async def _restore_form(visit: Visit) -> Form:
+    """Return the form for the new instance of a restore, with the old instance's network, flavor and disk."""
     repository = await _repository(visit)
     if notice := await obstacle(visit):
         raise Refused(f"{notice.text}.", 409)
-    old, networks = repository.description, await things.network_choices(visit)
+    old = repository.description
+    networks = await things.network_choices(visit)
     flavors = await things.flavor_choices(visit, with_disk=False)
     taken = (one.record.name for one in await visit.ask(databases.ListDatabases(repository.project)))
     return Form(
@@ -181,7 +204,9 @@ async def _restore_form(visit: Visit) -> Form:
 
 @routes.action("/databases/restore", "Restore", cloud("database.create"), form=_restore_form)
 async def restore(visit: Visit) -> Done:
-    repository, backup = await _repository(visit), visit.exact("backup", "")
+    """Restore the chosen moment or named backup into a new instance."""
+    repository = await _repository(visit)
+    backup = visit.exact("backup", "")
     words = await _moment_words(visit, repository)
     request = databases.CreateDatabase(
         visit.text("new_name"),
@@ -203,6 +228,7 @@ async def restore(visit: Visit) -> Done:
 
 
 async def _policy_form(visit: Visit) -> Form:
+    """Return the form for an instance's retention and schedules."""
     record = (await named_instance(visit)).record
     fields = [
         Field(name, label, "number", value=str(getattr(record, name)), help=text, required=True)
@@ -217,16 +243,19 @@ async def change_policy(visit: Visit) -> Done:
     request = databases.UpdateDatabase(
         *target(visit), retention_days=days, backup_every_hours=hours, test_every_days=test_days
     )
-    return Done(f"Changed the backup policy of {displayed((await visit.ask(request)).record)}")
+    changed = await visit.ask(request)
+    return Done(f"Changed the backup policy of {displayed(changed.record)}")
 
 
 @routes.action("/databases/backups/test", "Test now", cloud("database.test"), form=_TEST)
 async def start_test(visit: Visit) -> Done:
+    """Start a test restore of an instance's backups."""
     record = (await visit.ask(databases.TestDatabaseRestore(*target(visit)))).record
     return Done(f"Testing the backups of {displayed(record)}")
 
 
 async def _backup_form(visit: Visit) -> Form:
+    """Return the form for a named backup, with a name that is free."""
     record = (await named_instance(visit)).record
     taken = (one.name for one in await visit.ask(databases.ListDatabaseBackups(record.project)))
     name = things.name_field(things.free_name(record.name, taken))
@@ -239,7 +268,8 @@ async def create_backup(visit: Visit) -> Done:
     request = databases.CreateDatabaseBackup(
         visit.text("new_name"), project, instance, visit.text("description", ""), id=visit.text("id", "")
     )
-    return Done(f"Taking the backup {displayed(await visit.ask(request))}")
+    backup = await visit.ask(request)
+    return Done(f"Taking the backup {displayed(backup)}")
 
 
 @routes.action("/databases/backups/delete", "Delete", cloud("database-backup.delete"), form=_FORGET, danger=True)

@@ -45,12 +45,12 @@ _ROOT: Final = Form(intro="The superuser postgres gets a new password. It can al
 
 
 def new_password() -> str:
-    """128 random bits, which need no quotes in a URL or a shell."""
+    """Generate a password of 128 random bits, which needs no quotes in a URL or a shell."""
     return secrets.token_hex(16)
 
 
 def login_blocks(instance: DatabaseDetails, user: NewUser) -> list[Block]:
-    """The one time that a password is shown."""
+    """Return the blocks that show a user's new password, and how to connect. That is the one time that it is shown."""
     record = instance.record
     facts: dict[str, Cell] = {
         "User": Code(user.name, copy=True),
@@ -64,16 +64,19 @@ def login_blocks(instance: DatabaseDetails, user: NewUser) -> list[Block]:
 
 @routes.page("/databases/contents", "Users and databases", cloud(contents.ListDatabaseUsers.action))
 async def show_contents(visit: Visit) -> Page:
-    """It is live only until the guest answers, because each view runs programs there."""
+    """Show an instance's databases, users and superuser.
+
+    The page reloads itself only until the guest answers, because each view runs programs there.
+    """
     instance = await named_instance(visit)
-    record, key = instance.record, key_of(instance.record)
+    record = instance.record
+    key = key_of(record)
     try:
         users = await visit.ask(contents.ListDatabaseUsers(record.id, record.project))
         databases = await visit.ask(contents.ListLogicalDatabases(record.id, record.project))
     except ServiceError as error:
-        return instance_page(
-            instance, [Notice("Users and databases can't be shown", details=[as_sentence(str(error))])]
-        )
+        notice = Notice("Users and databases can't be shown", details=[as_sentence(str(error))])
+        return instance_page(instance, [notice])
     of_databases = Table(
         databases,
         {
@@ -100,11 +103,11 @@ async def show_contents(visit: Visit) -> Page:
         name="user-",
     )
     has_root = record.report.has_root
-    root = Facts(
-        "Superuser",
-        {"postgres": "can log in with its password" if has_root else "can't log in"},
-        [Button("/databases/root/enable", key), *[Button("/databases/root/disable", key)] * has_root],
-    )
+    root_buttons = [Button("/databases/root/enable", key)]
+    if has_root:
+        root_buttons.append(Button("/databases/root/disable", key))
+    root_state = "can log in with its password" if has_root else "can't log in"
+    root = Facts("Superuser", {"postgres": root_state}, root_buttons)
     return replace(instance_page(instance, [of_databases, of_users, root]), live=False)
 
 
@@ -122,11 +125,13 @@ async def delete_database(visit: Visit) -> Done:
 
 
 async def _granted(visit: Visit) -> tuple[str, ...]:
+    """Return the databases in which the visit's user has all rights now."""
     users = await visit.ask(contents.ListDatabaseUsers(*target(visit)))
     return next((one.databases for one in users if one.name == visit.exact("user")), ())
 
 
 async def _databases_field(visit: Visit, chosen: tuple[str, ...] = ()) -> Field:
+    """Return checkboxes for the instance's databases, with the chosen ones ticked."""
     choices = {one.name: one.name for one in await visit.ask(contents.ListLogicalDatabases(*target(visit)))}
     return Field("databases", "All rights in", "checkboxes", choices=choices, value=chosen)
 
@@ -138,29 +143,36 @@ async def _user_form(visit: Visit) -> Form:
 
 @routes.action("/databases/user/add", "Add user", cloud("database.user-add"), form=_user_form)
 async def add_user(visit: Visit) -> Done:
-    instance, user = (
-        await named_instance(visit),
-        NewUser(visit.text("user"), new_password(), (*visit.all("databases"),)),
-    )
+    """Add a user with a generated password, and show that once."""
+    instance = await named_instance(visit)
+    user = NewUser(visit.text("user"), new_password(), tuple(visit.all("databases")))
     await visit.ask(contents.AddDatabaseUsers(*target(visit), (user,)))
     return Done(f"Added user {user.name}", show=login_blocks(instance, user))
 
 
 async def _grant_form(visit: Visit) -> Form:
-    return Form([await _databases_field(visit, await _granted(visit))], submit="Save")
+    """Return the form for a user's databases."""
+    granted = await _granted(visit)
+    return Form([await _databases_field(visit, granted)], submit="Save")
 
 
 @routes.action("/databases/user/grant", "Change databases", cloud("database.user-set"), form=_grant_form)
 async def grant(visit: Visit) -> Done:
-    user, had, wanted = visit.exact("user"), set(await _granted(visit)), set(visit.all("databases"))
-    granted, revoked = tuple(sorted(wanted - had)), tuple(sorted(had - wanted))
+    """Give a user the ticked databases, and take the others away."""
+    user = visit.exact("user")
+    had = set(await _granted(visit))
+    wanted = set(visit.all("databases"))
+    granted = tuple(sorted(wanted - had))
+    revoked = tuple(sorted(had - wanted))
     await visit.ask(contents.UpdateDatabaseUser(*target(visit), user, granted=granted, revoked=revoked))
     return Done(f"Changed the databases of user {user}")
 
 
 @routes.action("/databases/user/password", "New password", cloud("database.user-set"), form=_NEW_PASSWORD)
 async def change_password(visit: Visit) -> Done:
-    instance, user = await named_instance(visit), NewUser(visit.exact("user"), new_password(), await _granted(visit))
+    """Give a user a generated password, and show that once."""
+    instance = await named_instance(visit)
+    user = NewUser(visit.exact("user"), new_password(), await _granted(visit))
     await visit.ask(contents.UpdateDatabaseUser(*target(visit), user.name, user.password))
     return Done(f"Changed the password of user {user.name}", show=login_blocks(instance, user))
 
@@ -173,7 +185,9 @@ async def delete_user(visit: Visit) -> Done:
 
 @routes.action("/databases/root/enable", "Set a password", cloud("database.root-set"), form=_ROOT)
 async def enable_root(visit: Visit) -> Done:
-    instance, root = await named_instance(visit), NewUser("postgres", new_password(), ("postgres",))
+    """Let the superuser log in with a generated password, and show that once."""
+    instance = await named_instance(visit)
+    root = NewUser("postgres", new_password(), ("postgres",))
     await visit.ask(contents.SetDatabaseRoot(*target(visit), root.password))
     return Done("The superuser can log in", show=login_blocks(instance, root))
 

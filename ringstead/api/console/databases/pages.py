@@ -36,8 +36,8 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.duration_text import short_duration
 from scheduler.answers.databases import DatabaseDetails
 from scheduler.errors import ServiceError
 from scheduler.formats.public_names import zone_label
@@ -52,7 +52,7 @@ _DASH: Final = "\N{EN DASH}"
 
 
 async def obstacle(visit: Visit) -> Notice | None:
-    """Why no instance can be created."""
+    """Return a notice of why this cloud can't create an instance, or None if it can."""
     if not things.has_libvirt(visit):
         return Notice("Managed databases need libvirt hosts", details=["This cloud has none."])
     if not await visit.ask(ListDatastores()):
@@ -63,7 +63,9 @@ async def obstacle(visit: Visit) -> Notice | None:
 
 @routes.page("/databases", "Databases", cloud("database.list"), menu=Menu("Compute", "table-cells", 55))
 async def all_instances(visit: Visit) -> Page:
-    instances, notice = await visit.ask(ListDatabases(things.scope(visit))), await obstacle(visit)
+    """List the instances, and the backups that have no instance."""
+    instances = await visit.ask(ListDatabases(things.scope(visit)))
+    notice = await obstacle(visit)
     table = Table(
         instances,
         {
@@ -80,19 +82,31 @@ async def all_instances(visit: Visit) -> Page:
         actions=shared.ACTIONS,
         offers=shared.offers,
     )
-    blocks = [*filter(None, [notice]), *await with_hint(visit, table, ListDatabases, "databases")]
+    blocks: list[Block] = [notice] if notice else []
+    blocks += await with_hint(visit, table, ListDatabases, "databases")
     present = {one.record.id for one in instances}
-    if left := [one for one in await visit.ask(ListDatabaseRepositories(things.scope(visit))) if one.id not in present]:
+    repositories = await visit.ask(ListDatabaseRepositories(things.scope(visit)))
+    left = [one for one in repositories if one.id not in present]
+    if left:
         blocks.append(_without_instance(visit, left))
-    return Page("Databases", blocks, buttons=things.list_buttons(visit, "/databases/create")[bool(notice) :])
+    buttons = things.list_buttons(visit, "/databases/create")
+    if notice:
+        buttons = buttons[1:]  # the first one creates an instance
+    return Page("Databases", blocks, buttons=buttons)
 
 
 def _state(instance: DatabaseDetails) -> Cell:
-    kinds = (problem.kind for problem in instance.problems if problem.kind != "down")
-    return shared.state_badge(instance), *(Badge(shared.PROBLEMS[kind][1], "warn") for kind in kinds)
+    """Return the badge of an instance's state, followed by one for each problem that the state does not show."""
+    badges = [shared.state_badge(instance)]
+    for problem in instance.problems:
+        if problem.kind != "down":
+            _, label = shared.PROBLEMS[problem.kind]
+            badges.append(Badge(label, "warn"))
+    return tuple(badges)
 
 
 def _disk(instance: DatabaseDetails) -> Cell:
+    """Return a meter of how full the disk is, or its size if the guest has not told."""
     report = instance.record.report
     if report.capacity_bytes:
         return size_meter(report.used_bytes, report.capacity_bytes)
@@ -100,6 +114,7 @@ def _disk(instance: DatabaseDetails) -> Cell:
 
 
 def _without_instance(visit: Visit, repositories: list[RepositoryRecord]) -> Block:
+    """Return the table of the backups whose instance is deleted, or is at another site."""
     return Table(
         repositories,
         {
@@ -118,20 +133,27 @@ def _without_instance(visit: Visit, repositories: list[RepositoryRecord]) -> Blo
 
 @routes.page("/databases/show", "Database", cloud("database.show"))
 async def show(visit: Visit) -> Page:
+    """Show an instance's overview: its main figures, how to connect, and what it consists of."""
     instance = await named_instance(visit)
-    return instance_page(instance, [_tiles(visit, instance), Beside([_connection(instance), _facts(instance)])])
+    tiles = _tiles(visit, instance)
+    facts = Beside([_connection(instance), _facts(instance)])
+    return instance_page(instance, [tiles, facts])
 
 
 def _tiles(visit: Visit, instance: DatabaseDetails) -> Block:
-    report, key = instance.record.report, key_of(instance.record)
+    """Return the overview's tiles: connections, data, disk, and the age of the last restorable moment."""
+    report = instance.record.report
+    key = key_of(instance.record)
     latest_s = instance.repository.latest_s if instance.repository else 0
-    age = f"{age_text(max(0.0, visit.backend.clock() - latest_s))} ago" if latest_s else _DASH
-    connections, data = (f"{report.connection_count:,}", size_text(report.data_bytes))
+    age_s = max(0.0, visit.backend.clock() - latest_s)
+    age = f"{short_duration(age_s)} ago" if latest_s else _DASH
+    connections = f"{report.connection_count:,}" if instance.is_healthy else _DASH
+    data = size_text(report.data_bytes) if instance.is_healthy else _DASH
     used = f"{report.used_bytes * 100 // report.capacity_bytes}% full" if report.capacity_bytes else _DASH
     return Beside(
         [
-            Tile("Connections", Link(connections if instance.is_healthy else _DASH, "/databases/metrics", key)),
-            Tile("Data", data if instance.is_healthy else _DASH),
+            Tile("Connections", Link(connections, "/databases/metrics", key)),
+            Tile("Data", data),
             Tile("Disk", used, _disk(instance)),
             Tile("Last restorable moment", Link(age, "/databases/backups", key), moment_text(latest_s)),
         ]
@@ -139,7 +161,9 @@ def _tiles(visit: Visit, instance: DatabaseDetails) -> Block:
 
 
 def _connection(instance: DatabaseDetails) -> Block:
-    record, key = instance.record, key_of(instance.record)
+    """Return the facts that a client needs to connect: addresses, port, certificate and a command."""
+    record = instance.record
+    key = key_of(record)
     facts: dict[str, Cell] = {
         "Host": instance.host_name and Code(instance.host_name, copy=True),
         "Address": instance.address and Code(instance.address, copy=True),
@@ -151,34 +175,41 @@ def _connection(instance: DatabaseDetails) -> Block:
         "Command": shared.connect_command(instance),
     }
     if instance.public_address:
-        facts["From outside"] = shared.connect_command(replace(instance, host_name="", address=instance.public_address))
+        from_outside = replace(instance, host_name="", address=instance.public_address)
+        facts["From outside"] = shared.connect_command(from_outside)
     return Facts("Connection", facts, [Button("/databases/access", key)])
 
 
 def _facts(instance: DatabaseDetails) -> Block:
-    record, source = instance.record, instance.record.source
-    limit = f", grows up to {size_text(record.size_bytes_max)}" * (record.size_bytes_max > record.size_bytes)
+    """Return the facts of the instance itself: its size, copies, image, origin and parts."""
+    record = instance.record
+    source = record.source
+    disk = size_text(record.size_bytes)
+    if record.size_bytes_max > record.size_bytes:
+        disk += f", grows up to {size_text(record.size_bytes_max)}"
     survival: dict[bool | None, Cell] = {
         True: Badge("survives its host", "good"),
         False: Badge("one copy", "warn"),
         None: "",
     }
-    origin = f"A copy of {source.name}" if source.is_copy else f"{source.name} at {moment_text(source.moment_s)}"
-    parts = {"Server": ("/servers/show", record.server_id), "Volume": ("/volumes/show", record.volume_id)}
     facts: dict[str, Cell] = {
         "Flavor": record.flavor,
-        "Disk": size_text(record.size_bytes) + limit,
+        "Disk": disk,
         "Copies": instance.copies and (survival[instance.survives_host], as_sentence(instance.copies)),
         "Zone": zone_label(instance.zone),
         "Extensions": ", ".join(("contrib", *instance.extensions)),
-        **({"Newer image": instance.newer_image} if instance.newer_image else {}),
-        **({"Origin": origin} if source.repository_id else {}),
-        "Parts": tuple(
-            Link(text, path, {**key_of(record), "name": key}) for text, (path, key) in parts.items() if record.has_data
-        ),
-        "Created": Time(record.created_s),
-        "ID": Code(record.id),
     }
+    if instance.newer_image:
+        facts["Newer image"] = instance.newer_image
+    if source.repository_id and source.is_copy:
+        facts["Origin"] = f"A copy of {source.name}"
+    elif source.repository_id:
+        facts["Origin"] = f"{source.name} at {moment_text(source.moment_s)}"
+    server = Link("Server", "/servers/show", {**key_of(record), "name": record.server_id})
+    volume = Link("Volume", "/volumes/show", {**key_of(record), "name": record.volume_id})
+    facts["Parts"] = (server, volume) if record.has_data else ()
+    facts["Created"] = Time(record.created_s)
+    facts["ID"] = Code(record.id)
     return Facts("Instance", facts)
 
 
@@ -191,16 +222,20 @@ async def download_certificate(visit: Visit) -> Response:
 
 @routes.page("/databases/metrics", "Metrics", cloud(ShowDatabaseStats.action))
 async def metrics(visit: Visit) -> Page:
-    instance, period = await named_instance(visit), period_of(visit)
+    """Show the graphs of an instance's load over the chosen period."""
+    instance = await named_instance(visit)
+    period = period_of(visit)
     stats, series = await visit.ask(ShowDatabaseStats(instance.record.id, instance.record.project, period))
-    idle = Notice("No current measurements", details=["An instance is measured while its guest answers."])
-    blocks = [*[idle] * (stats.load is None), *database_charts(period, series)]
+    blocks: list[Block] = list(database_charts(period, series))
+    if stats.load is None:
+        idle = Notice("No current measurements", details=["An instance is measured while its guest answers."])
+        blocks.insert(0, idle)
     return replace(instance_page(instance, blocks), styles=STYLES, live=period in SHORT_PERIODS)
 
 
 @routes.page("/databases/log", "Log", cloud(ShowDatabaseLog.action))
 async def log(visit: Visit) -> Page:
-    """It is not live, because each view runs a program in the guest."""
+    """Show the end of an instance's log. The page does not reload itself, because each view runs a program in the guest."""
     instance = await named_instance(visit)
     block: Block
     try:

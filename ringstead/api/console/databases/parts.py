@@ -27,14 +27,21 @@ _COPIES: Final = "/servers/copies"
 
 
 async def mark_parts(visit: Visit, routes: Mapping[str, Route], page: Page) -> Page:
-    """Returns the page as it should be shown."""
+    """Return a page with the parts of database instances marked, and without the actions that they refuse."""
     if not routes[visit.path].rule.needs_cloud or visit.path.startswith("/databases"):
         return page
-    queries = [each.query for each in page.buttons] + [each.query for each in page.tabs] + _queries_in(page.blocks)
+    queries = _heading_queries(page) + _queries_in(page.blocks)
     ids = tuple({str(query.get("name", "")) for query in queries})
     fits_in_request = len(ids) <= ITEMS_MAX
     parts = await database_parts(visit, ids if fits_in_request else None)
-    return _Marker(parts, routes, visit.admin).page(page) if parts else page
+    if not parts:
+        return page
+    return _Marker(parts, routes, visit.admin).page(page)
+
+
+def _heading_queries(page: Page) -> list[Query]:
+    """Return the queries of the page's own buttons and tabs, which name its subject."""
+    return [each.query for each in page.buttons] + [each.query for each in page.tabs]
 
 
 def _queries_in(blocks: Sequence[Block]) -> list[Query]:
@@ -51,19 +58,23 @@ def _queries_in(blocks: Sequence[Block]) -> list[Query]:
 
 
 def instance_link(part: DatabasePart) -> Link:
+    """Return a link to the instance that a part belongs to."""
     text = f"test restore of {part.name}" if part.is_test else part.name
     return Link(text, "/databases/show", {"name": part.instance_id, "project": part.project})
 
 
 @dataclass(frozen=True)
 class _Marker:
+    """Rewrites a page for the parts on it. `parts` are by their ids, and `routes` by their paths."""
+
     parts: Mapping[str, DatabasePart]
     routes: Mapping[str, Route]
     admin: bool
 
     def page(self, page: Page) -> Page:
-        queries = [each.query for each in page.buttons] + [each.query for each in page.tabs]
-        own = next(filter(None, map(self._part, queries)), None)
+        """Return the marked page. If its subject is a part, it begins with a notice that links to the instance."""
+        subjects = (self._part(query) for query in _heading_queries(page))
+        own = next((part for part in subjects if part), None)
         blocks = self._blocks(page.blocks, is_of_part=own is not None)
         if own:
             details: list[Cell] = [instance_link(own), "The instance has its own backups."]
@@ -72,9 +83,11 @@ class _Marker:
         return replace(page, blocks=blocks, buttons=self._buttons(page.buttons), tabs=tabs)
 
     def _part(self, query: Query) -> DatabasePart | None:
+        """Return the part that a query names, or None if it names something else."""
         return self.parts.get(str(query.get("name", "")))
 
     def _offers(self, path: str, query: Query) -> bool:
+        """Tell whether an action or tab stays. It goes if the query names a part for which the service refuses it."""
         route = self.routes.get(path)
         if route is None or self._part(query) is None:
             return True
@@ -83,9 +96,11 @@ class _Marker:
         return path != _COPIES and not is_guarded(action, is_read=is_read, by_admin=self.admin)
 
     def _buttons(self, buttons: Sequence[Button]) -> list[Button]:
+        """Return the buttons without those that a part would refuse."""
         return [each for each in buttons if self._offers(each.path, each.query)]
 
     def _blocks(self, blocks: Sequence[Block], *, is_of_part: bool) -> list[Block]:
+        """Return the blocks without refused buttons, and with marked tables. A part's own page loses its empty tables."""
         marked: list[Block] = []
         for block in blocks:
             if isinstance(block, Beside):
@@ -99,6 +114,8 @@ class _Marker:
         return marked
 
     def _table(self, table: Table[Any], *, names_owners: bool) -> Table[Any]:
+        """Return the table without refused actions. With `names_owners`, a column links each part to its instance."""
+
         def offers(item: object, path: str) -> bool:
             return table.offers(item, path) and self._offers(path, table.key(item))
 

@@ -14,18 +14,25 @@ from scheduler.requests.databases import ListDatabaseConfigurations, ListDatasto
 routes = Routes()
 
 
-async def _checked_list(visit: Visit, record: DatabaseRecord) -> dict[str, Setting]:
-    """Once the images of its version are deleted, only the names of its own settings are known."""
-    stores = [one for one in await visit.ask(ListDatastores()) if one.version == record.version]
-    own = {name: Setting(name, "string") for name in record.settings}
-    return own | {each.name: each for store in stores if store.engine == record.engine for each in store.settings}
+async def _changeable_settings(visit: Visit, record: DatabaseRecord) -> dict[str, Setting]:
+    """Return the settings that users may change in an instance, by name.
+
+    Once the images of its version are deleted, only the names of its own settings are known.
+    """
+    settings = {name: Setting(name, "string") for name in record.settings}
+    for store in await visit.ask(ListDatastores()):
+        if store.engine == record.engine and store.version == record.version:
+            settings |= {each.name: each for each in store.settings}
+    return settings
 
 
 def _choices(setting: Setting) -> tuple[str, ...]:
+    """Return the values that a setting can have. Empty for a number or free text."""
     return ("on", "off") if setting.type == "boolean" else setting.choices
 
 
 def _range_text(setting: Setting) -> str:
+    """Say in words which values a setting takes."""
     if setting.type in ("integer", "float"):
         unit = f"blocks of {setting.unit}" if setting.unit[:1].isdigit() else setting.unit
         return f"{setting.low:,.15g} to {setting.high:,.15g} {unit}".rstrip()
@@ -34,8 +41,10 @@ def _range_text(setting: Setting) -> str:
 
 @routes.page("/databases/settings", "Settings", cloud("database.show"))
 async def show_settings(visit: Visit) -> Page:
+    """Show the settings that users may change, with their values. Those that are set come first."""
     instance = await named_instance(visit)
-    record, key = instance.record, key_of(instance.record)
+    record = instance.record
+    key = key_of(record)
     listing = ListDatabaseConfigurations(record.project, record.configuration_id)
     configurations = await visit.ask(listing) if record.configuration_id else ()
     shared = {name: value for each in configurations for name, value in each.record.settings.items()}
@@ -43,10 +52,13 @@ async def show_settings(visit: Visit) -> Page:
     def value(setting: Setting) -> Cell:
         if setting.name in record.settings:
             return Code(record.settings[setting.name])
-        return (Code(shared[setting.name]), f"from {instance.configuration}") if setting.name in shared else "default"
+        if setting.name in shared:
+            return Code(shared[setting.name]), f"from {instance.configuration}"
+        return "default"
 
+    settings = await _changeable_settings(visit, record)
     table = Table(
-        sorted((await _checked_list(visit, record)).values(), key=lambda one: (value(one) == "default", one.name)),
+        sorted(settings.values(), key=lambda one: (value(one) == "default", one.name)),
         {
             "Setting": lambda one: one.name,
             "Value": value,
@@ -61,20 +73,28 @@ async def show_settings(visit: Visit) -> Page:
 
 
 async def _form(visit: Visit) -> Form:
-    record, name = (await named_instance(visit)).record, visit.exact("setting")
-    if (setting := (await _checked_list(visit, record)).get(name)) is None:
+    """Return the form for the value of the setting that the visit names."""
+    record = (await named_instance(visit)).record
+    name = visit.exact("setting")
+    settings = await _changeable_settings(visit, record)
+    if name not in settings:
         raise Refused("This setting can't be changed.", 404)
-    value, choices = record.settings.get(name, ""), {each: each for each in _choices(setting)}
+    setting = settings[name]
+    value = record.settings.get(name, "")
+    choices = {each: each for each in _choices(setting)}
     if choices:
         field = Field("value", name, "select", value=value, choices={value: value, "": "Default", **choices})
     else:
         allowed = _range_text(setting) or "text"
         field = Field("value", name, value=value, help=f"{allowed[0].upper()}{allowed[1:]}; empty for the default.")
-    return Form([field], "It takes effect after a restart." * setting.needs_restart, submit="Save")
+    intro = "It takes effect after a restart." if setting.needs_restart else ""
+    return Form([field], intro, submit="Save")
 
 
 @routes.action("/databases/settings/change", "Change", cloud("database.set"), form=_form)
 async def change(visit: Visit) -> Done:
-    name, value = visit.exact("setting"), visit.text("value", "") or None
+    """Set one setting of an instance. An empty value resets it to its default."""
+    name = visit.exact("setting")
+    value = visit.text("value", "") or None
     await visit.ask(UpdateDatabase(*target(visit), settings={name: value}))
     return Done(f"Changed {name}" if value else f"Reset {name}")

@@ -29,6 +29,8 @@ _MOMENT_S_MAX: Final = 253_402_300_799
 
 
 class Mark(NamedTuple):
+    """A tick or a backup on the timeline, `percent` of the way from its start."""
+
     percent: float
     text: str
     kind: str = ""
@@ -37,19 +39,24 @@ class Mark(NamedTuple):
 
 
 def moment_text(moment_s: float) -> str:
-    """`2026-12-31 14:05:00 UTC`, rounded down; empty for 0."""
-    return f"{datetime.fromtimestamp(min(moment_s, _MOMENT_S_MAX), UTC):%F %T} UTC" if moment_s > 0 else ""
+    """Write a moment as `2026-12-31 14:05:00 UTC`, rounded down. Empty for 0."""
+    if moment_s > 0:
+        moment = datetime.fromtimestamp(min(moment_s, _MOMENT_S_MAX), UTC)
+        return f"{moment:%F %T} UTC"
+    return ""
 
 
 def whole_seconds(repository: RepositoryRecord) -> tuple[int, int]:
-    """The first and the last second that can be typed."""
+    """Return the first and the last whole second of the restorable range. Those are the ones that can be typed."""
     first_s = math.ceil(min(repository.earliest_s, _MOMENT_S_MAX))
-    return first_s, max(first_s, math.floor(min(repository.latest_s, _MOMENT_S_MAX)))
+    last_s = math.floor(min(repository.latest_s, _MOMENT_S_MAX))
+    return first_s, max(first_s, last_s)
 
 
 def chosen_moment(inputs: Inputs) -> float | None:
-    """None stands for the latest moment. A time without a zone is UTC. Raises Refused."""
-    if not (text := inputs.text("moment", "")):
+    """Parse the input `moment`, or return None for the latest moment. A time without a zone is UTC. Raises Refused."""
+    text = inputs.text("moment", "")
+    if not text:
         return None
     try:
         return parse_moment(text)
@@ -60,14 +67,19 @@ def chosen_moment(inputs: Inputs) -> float | None:
 def timeline(
     repository: RepositoryRecord, bases: Sequence[BaseBackup], named: Sequence[DatabaseBackupRecord], inputs: Inputs
 ) -> Custom:
-    """For a repository that has a restorable moment."""
+    """Return the block that draws the restorable range with its backups, and lets the user choose a moment.
+
+    The repository must have a restorable moment.
+    """
     first_s, last_s = whole_seconds(repository)
 
     def percent(at_s: float) -> float:
-        return round(100 * min(1, max(0, (at_s - first_s) / (last_s - first_s or 1))), 2)
+        """Return where a time lies on the timeline, from 0 to 100."""
+        share = (at_s - first_s) / (last_s - first_s or 1)
+        return round(100 * min(1, max(0, share)), 2)
 
     def link_text(at_s: float) -> str:
-        """Rounded down, so that nothing after a backup is chosen with it."""
+        """Return the moment that a backup's link chooses. It is rounded down, so that nothing after the backup is chosen."""
         return moment_text(max(first_s, at_s)) if first_s <= repository.latest_s else ""
 
     backups = [(each.ended_s, "Full backup" if each.is_full else "Incremental backup", "base") for each in bases]
@@ -77,10 +89,12 @@ def timeline(
         for at_s, text, kind in backups
         if first_s - 1 <= at_s <= last_s + 1
     ]
+    problem = ""
     try:
-        chosen_s, problem = chosen_moment(inputs), ""
+        chosen_s = chosen_moment(inputs)
     except Refused as refused:
-        chosen_s, problem = None, str(refused)
+        chosen_s = None
+        problem = str(refused)
     values = {
         "key": key_of(repository),
         "first_s": first_s,
@@ -97,8 +111,14 @@ def timeline(
 
 
 def _ticks(first_s: int, last_s: int) -> list[tuple[int, str]]:
+    """Return a few round times within a range, each with its label. Midnight is labelled with its date."""
     least_s = (last_s - first_s) / _TICKS_MAX
-    step_s = next((each for each in _STEPS_S if each > least_s), math.ceil(least_s / _DAY_S) * _DAY_S)
+    whole_days_s = math.ceil(least_s / _DAY_S) * _DAY_S
+    step_s = next((each for each in _STEPS_S if each > least_s), whole_days_s)
     clock = "%H:%M" if step_s >= 60 else "%H:%M:%S"
-    times_s = range(first_s + -first_s % step_s, last_s + 1, step_s)
-    return [(at_s, format(datetime.fromtimestamp(at_s, UTC), clock if at_s % _DAY_S else "%-d %b")) for at_s in times_s]
+    first_tick_s = first_s + -first_s % step_s
+    ticks = []
+    for at_s in range(first_tick_s, last_s + 1, step_s):
+        pattern = clock if at_s % _DAY_S else "%-d %b"
+        ticks.append((at_s, format(datetime.fromtimestamp(at_s, UTC), pattern)))
+    return ticks
