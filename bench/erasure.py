@@ -1,6 +1,6 @@
 """Erasure coding beside the peers: disk use, large uploads and downloads, and small objects.
 
-    python -m bench.erasure [--against CHECKOUT] [--floor PROGRAM] [--only disk,get,put,small]
+    python -m bench.erasure [--against CHECKOUT] [--floor] [--only disk,get,put,small]
 
 Prints every figure, then each target with its verdict. Exits with 1 if one is missed. The method is in README.md.
 """
@@ -300,7 +300,12 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="another version's source, for small objects")
     parser.add_argument(
-        "--floor", type=Path, metavar="PROGRAM", help="a Python program that measures the least CPU time"
+        "--floor",
+        type=Path,
+        nargs="?",
+        const=Path(__file__).with_name("upload_floor.py"),
+        metavar="PROGRAM",
+        help="compare with the least CPU time, as upload_floor.py or this program measures it",
     )
     parser.add_argument("--only", default=",".join(PARTS), metavar="PARTS", help="which, with commas")
     parser.add_argument("--objects", type=int, default=1024, help="of 1 MiB, for disk use")
