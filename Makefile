@@ -22,17 +22,18 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler tests -
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user sim check check-shell check-javascript docs lock clean bench bench-disks
+.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user sim quick check check-python check-shell check-javascript docs site lock clean bench bench-disks
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
+	@echo "make quick [BASE=…]  a first answer in two minutes: ruff, mypy, and the tests nearest to what differs from BASE=HEAD"
 	@echo "make test [ARGS=…]   the fast tests, in JOBS=2 processes (ARGS go to pytest; ORDER=random shuffles)"
 	@echo "make test-all        the same with the tests that are marked cluster or slow"
 	@echo "make suite NAME=… [SIZE=full]  install what a suite of .ci/suites.toml needs, run it and record its pass; for root"
 	@echo "make suites          every suite at the usual size, unless it has passed with its present files (SINCE=now: all)"
 	@echo "make long            the same at full size: hours"
 	@echo "make plan            the suites, and which of them .ci/run would run"
-	@echo "make suite-times FACTOR=…  state the recorded times, multiplied for the slower machines, in .ci/suites.toml"
+	@echo "make suite-times FACTOR=…  state the recorded times, multiplied for CI's machine, in .ci/suites.toml"
 	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
@@ -44,7 +45,8 @@ help:
 	@echo "make terraform       the Terraform recipe and every bucket resource; needs Go and micromamba"
 	@echo "make fuzz [ARGS=…]   the C extensions under libFuzzer, ASan and UBSan; needs clang"
 	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
-	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
+	@echo "make check           ruff, mypy, shellcheck, Biome (needs npm), and the site's links"
+	@echo "make site            the manual as a website with search, in build/manual/site"
 	@echo "make docs            the pages on settings and commands, from the code"
 	@echo "make bench [ARGS=…]  the benchmarks"
 	@echo "make bench-disks [ARGS=…]  disks on the ring beside Ceph RBD; installs fio and Ceph; for root"
@@ -316,11 +318,16 @@ fuzz: $(DEV_STAMP)
 sim: $(DEV_STAMP)
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.sim $(SEED) $(COUNT) $(if $(AREA),--area $(AREA)) $(if $(PROCESSES),--processes $(PROCESSES)) $(ARGS)
 
-check: $(DEV_STAMP)
+quick: $(DEV_STAMP)
+	@$(BIN)/python -m tests.suites.quick $(if $(BASE),--base $(BASE))
+
+check: check-python
+	@$(MAKE) --no-print-directory --keep-going check-shell check-javascript site
+
+check-python: $(DEV_STAMP)
 	$(BIN)/ruff check $(SOURCES)
 	$(BIN)/ruff format --check $(SOURCES)
 	$(BIN)/mypy
-	@$(MAKE) --no-print-directory --keep-going check-shell check-javascript
 
 check-shell:
 	@command -v shellcheck >/dev/null || { echo "shell scripts are not checked: install shellcheck" >&2; exit 1; }
@@ -335,6 +342,9 @@ check-javascript: .ci/javascript/node_modules/.package-lock.json
 
 docs: $(STAMP)
 	$(BIN)/python docs/generate.py
+
+site: $(DEV_STAMP)
+	@$(BIN)/python docs/build_site.py
 
 bench: $(DEV_STAMP)
 	$(BIN)/python -m bench $(ARGS)

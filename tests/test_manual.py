@@ -189,10 +189,10 @@ def test_every_option_is_explained() -> None:
 
 
 def test_every_page_is_listed() -> None:
-    """The README lists every page of the manual, and the index of decisions every record."""
-    readme, index = ((ROOT / name).read_text() for name in ("README.md", "docs/decisions/README.md"))
-    manual = [page.relative_to(ROOT) for page in ROOT.glob("docs/**/*.md") if page.parent.name != "decisions"]
-    assert [page for page in manual if f"({page})" not in readme] == []
+    """The manual's index lists every other page of it, and the index of decisions every record."""
+    contents, index = ((ROOT / name).read_text() for name in ("docs/README.md", "docs/decisions/README.md"))
+    manual = [page.relative_to(ROOT / "docs") for page in ROOT.glob("docs/**/*.md") if page.parent.name != "decisions"]
+    assert [page for page in manual if f"({page})" not in contents] == [Path("README.md")]
     assert [page.name for page in ROOT.glob("docs/decisions/*.md") if f"({page.name})" not in index] == ["README.md"]
 
 

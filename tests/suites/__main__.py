@@ -74,7 +74,7 @@ def _parser() -> argparse.ArgumentParser:
     ci.add_argument("--spent", type=int, default=0, metavar="SECONDS", help="what the installation took")
     commands.add_parser("plan", help="print what CI would run; fail if a changed suite does not fit")
     times = commands.add_parser("times", help="state the recorded seconds in the suites' file")
-    times.add_argument("--factor", type=float, required=True, help="how much slower the slower machines are")
+    times.add_argument("--factor", type=float, required=True, help="how much slower CI's machine is than this one")
     return parser
 
 
@@ -108,7 +108,7 @@ def _print_plan(definitions: Definitions, plan: SuitePlan) -> int:
     _print_table(rows, numbers=range(3, 5))
     _print_full_passes(definitions)
     used, room = stated_seconds(plan.changed), room_seconds(definitions)
-    print(f"\nThe changed suites that run take {used} of {room:.0f} seconds on the slower machines.", flush=True)
+    print(f"\nThe changed suites that run take {used} of {room:.0f} seconds on CI's machine.", flush=True)
     if plan.overdue:
         print(_overdue(plan), file=sys.stderr)
     return 1 if plan.overdue else 0
@@ -187,7 +187,7 @@ def _print_results(runner: Runner, began: float) -> None:
     if runner.results:
         _print_table(rows, numbers=range(3, 8))
     minutes, seconds = divmod(round(time.monotonic() - began), 60)
-    print(f"\n{minutes} min {seconds} s in all. Stated seconds are those of the slower machines.")
+    print(f"\n{minutes} min {seconds} s in all. Stated seconds are those of CI's machine.")
     print(", ".join(f"{runner.counts[kind]} {kind}" for kind in ("passed", "failed", "skipped")), flush=True)
 
 

@@ -14,7 +14,7 @@ NEVER = datetime.min.replace(tzinfo=UTC)
 MARGIN = 1.1
 """A suite's time varies by about a tenth between runs on one machine."""
 START_SECONDS = 60
-"""What a further run of pytest costs, on the slower machines: collecting, and idle cores at its end."""
+"""What a further run of pytest costs, on CI's machine: collecting, and idle cores at its end."""
 
 
 @dataclass(frozen=True)

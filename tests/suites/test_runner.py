@@ -276,7 +276,7 @@ def test_a_run_keeps_the_pass_of_another_that_ended_meanwhile(run: Run) -> None:
 
 
 def test_recorded_times_become_stated_times(run: Run) -> None:
-    """They are multiplied for the slower machines, and rounded up."""
+    """They are multiplied for CI's machine, and rounded up."""
     line = 'b.usual = { date = 2027-01-01T00:00:00Z, digest = "", seconds = 101, passed = 1, skipped = 0 }\n'
     Path(".ci/passes.toml").write_text(line)
     assert run("times --factor 1.7") == (0, "b, usual size: 500 -> 180 s\n")
