@@ -132,6 +132,10 @@ def lacked(schema: Schema, name: str, *, is_attribute: bool = False) -> str:
 
     The name of a property within another one is its keys, joined by dots.
     """
-    table, what = (_ATTRIBUTES, "attribute") if is_attribute else (_PROPERTIES, "property")
+    table = _ATTRIBUTES if is_attribute else _PROPERTIES
     advice = table.get(schema.name, {}).get(name)
-    return f"Heat's {what} {name.rpartition('.')[2]} is not supported: {advice}" if advice else ""
+    if not advice:
+        return ""
+    what = "attribute" if is_attribute else "property"
+    last_key = name.rpartition(".")[2]
+    return f"Heat's {what} {last_key} is not supported: {advice}"

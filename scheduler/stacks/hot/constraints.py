@@ -34,7 +34,7 @@ def _is_dns_name(text: str) -> bool:
 
 
 def _is_json(text: str) -> bool:
-    """Raises ValueError if it is not."""
+    """Return True if the text is JSON. Raises ValueError if it is not."""
     metered_json(text, json.JSONDecoder(), Meter())
     return True
 
@@ -55,7 +55,7 @@ FORMATS: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
 
 
 def format_problem(name: str, text: str) -> str:
-    """Empty if the text has this format, or is empty."""
+    """Return a message if the text lacks the format `name` of `FORMATS`, else an empty string. An empty text passes."""
     noun, test = FORMATS[name]
     try:
         is_valid = not text or test(text)
@@ -66,7 +66,10 @@ def format_problem(name: str, text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Constraint:
-    """`rule` is what the template writes under the key `kind`, with its values converted."""
+    """One rule for a parameter's value.
+
+    `rule` is what the template writes under the key `kind`, with its values converted.
+    """
 
     kind: str
     rule: Any
@@ -74,64 +77,81 @@ class Constraint:
     pattern: Pattern | None = None
 
     def problem(self, value: Any, meter: Meter) -> str:
-        """Empty if the value meets it."""
-        rule, items = self.rule, value if isinstance(value, list) else [value]
+        """Return why a value breaks this constraint, or an empty string if it meets it."""
+        rule = self.rule
+        items = value if isinstance(value, list) else [value]
         meter.spend(NODE_BYTES)
         meter.weigh([rule, value])
         match self.kind:
-            case "range" if bounds := outside(value, rule.get("min"), rule.get("max")):
-                return f"the value must be {bounds}"
+            case "range":
+                if bounds := outside(value, rule.get("min"), rule.get("max")):
+                    return f"the value must be {bounds}"
             case "length":
                 size = len(value) if isinstance(value, str | list | dict) else 0
-                return (bounds := outside(size, rule.get("min"), rule.get("max"))) and f"the length must be {bounds}"
-            case "modulo" if (value - rule["offset"]) % rule["step"]:
-                return f"the value must be a multiple of {rule['step']}, plus {rule['offset']}"
-            case "allowed_values" if not set(map(_folded, items)) <= set(map(_folded, rule)):
-                return f"the value must be one of {brief(', '.join(map(str, rule)))}"
-            case "allowed_pattern" if self.pattern and not self.pattern.matches(value, meter):
-                return f"the value must match {brief(rule)}"
+                if bounds := outside(size, rule.get("min"), rule.get("max")):
+                    return f"the length must be {bounds}"
+            case "modulo":
+                if (value - rule["offset"]) % rule["step"]:
+                    return f"the value must be a multiple of {rule['step']}, plus {rule['offset']}"
+            case "allowed_values":
+                given = set(map(_folded, items))
+                allowed = set(map(_folded, rule))
+                if not given <= allowed:
+                    listed = ", ".join(map(str, rule))
+                    return f"the value must be one of {brief(listed)}"
+            case "allowed_pattern":
+                if self.pattern and not self.pattern.matches(value, meter):
+                    return f"the value must match {brief(rule)}"
             case "custom_constraint" if rule in FORMATS:
-                return next(filter(None, (format_problem(rule, str(each)) for each in items)), "")
+                for each in items:
+                    if problem := format_problem(rule, str(each)):
+                        return problem
         return ""
 
 
 def _folded(value: object) -> object:
-    """Make `True` equal `true`. Heat's clients read YAML themselves, so one side may have lost its spelling."""
+    """Return the strings `True` and `False` in lower case, and any other value as it is.
+
+    Heat's clients read YAML themselves, so one side of a comparison may have lost its spelling.
+    """
     return value.lower() if value in ("True", "False") and isinstance(value, str) else value
 
 
 def parse_constraints(entry: object, parameter_type: str, meter: Meter) -> list[Constraint]:
-    """The constraints in one item of a parameter's list. Raises BadProperty."""
+    """Parse one item of a parameter's `constraints`, which may hold several. Raises BadProperty."""
     rules = dict(as_map(entry, keys=(*_TYPES, "description"), what="constraint"))
     description = str(rules.pop("description", None) or "")
     if not rules:
         raise BadProperty(f"this has no constraint; add one of {', '.join(_TYPES)}")
-    return [
-        Constraint(
-            kind,
-            _rule(kind, rule, parameter_type),
-            description,
-            Pattern(rule, meter) if kind == "allowed_pattern" else None,
-        )
-        for kind, rule in rules.items()
-    ]
+    constraints = []
+    for kind, written in rules.items():
+        rule = _rule(kind, written, parameter_type)
+        pattern = Pattern(written, meter) if kind == "allowed_pattern" else None
+        constraints.append(Constraint(kind, rule, description, pattern))
+    return constraints
 
 
 def _rule(kind: str, rule: Any, parameter_type: str) -> Any:
+    """Check what a template writes under a constraint's key, and return it with converted values. Raises BadProperty."""
     if parameter_type not in _TYPES[kind]:
         raise BadProperty(f"{kind} applies only to parameters of type {' or '.join(_TYPES[kind])}", kind)
     if kind in ("range", "length"):
         given = as_map(rule, kind, keys=("min", "max"))
-        if not (bounds := {key: to_number(each) for key, each in given.items() if each is not None}):
+        bounds = {key: to_number(each) for key, each in given.items() if each is not None}
+        if not bounds:
             raise BadProperty(f"{kind} needs min or max", kind)
         return bounds
     if kind == "modulo":
-        steps = {key: to_integer(each) for key, each in as_map(rule, kind, keys=("step", "offset")).items()}
+        given = as_map(rule, kind, keys=("step", "offset"))
+        steps = {key: to_integer(each) for key, each in given.items()}
         if not steps.get("step") or "offset" not in steps:
             raise BadProperty("modulo needs an offset, and a step other than 0", kind)
         return steps
     if kind == "allowed_values":
-        return list(map(SCALARS.get(parameter_type, to_string), as_list(rule, kind)))
-    if "." not in as_text(rule, kind) and kind == "custom_constraint" and rule not in FORMATS:
+        convert = SCALARS.get(parameter_type, to_string)
+        return [convert(each) for each in as_list(rule, kind)]
+    text = as_text(rule, kind)
+    names_resource = "." in text  # such as nova.flavor
+    if kind == "custom_constraint" and not names_resource and text not in FORMATS:
         raise unknown("custom constraint", rule, FORMATS, kind)
     return rule

@@ -20,16 +20,18 @@ class Identity:
     project_id: str | Unknown = UNKNOWN
 
     def parameters(self) -> dict[str, Any]:
+        """Return the pseudo parameters, such as `OS::stack_id`, by name."""
         return {"OS::stack_id": self.stack_id, "OS::stack_name": self.stack_name, "OS::project_id": self.project_id}
 
 
 class Resolver(Protocol):
     """The resources of one stack, by name. Answers may hold `Unknown`. A BadProperty gets the caller's line."""
 
-    def reference(self, name: str, /) -> Any: ...
+    def reference(self, name: str, /) -> Any:
+        """Return what `get_resource` gives for a resource."""
 
     def attribute(self, name: str, path: Sequence[Any], /) -> Any:
-        """An empty path asks for all attributes."""
+        """Return what `get_attr` gives for a resource and a path. An empty path asks for all attributes."""
 
 
 @dataclass(slots=True)

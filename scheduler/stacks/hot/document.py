@@ -48,10 +48,11 @@ _TAGS: Final = _TEXT_TAGS | {_TAG + name for name in ("int", "float", "bool", "n
 
 
 class Document:
-    """A file whose top is a map. Raises TemplateError."""
+    """A parsed YAML or JSON file whose top is a map, in `data`. It gives mistakes their lines. Raises TemplateError."""
 
     def __init__(self, name: str, text: str, meter: Meter | None = None) -> None:
-        self.name, self._text = name, text.removeprefix("\ufeff")
+        self.name = name
+        self._text = text.removeprefix("\ufeff")
         pace(len(text))
         if "\0" in text:
             raise TemplateError("the file has NUL characters, as UTF-16 does; save it as UTF-8", name)
@@ -68,6 +69,7 @@ class Document:
         self._lines = _Lines(self._text) if len(text) > _SHORT_CHARS_MAX else None
 
     def _parse(self, meter: Meter) -> Any:
+        """Return the value of the text, as JSON if it is that, else as YAML."""
         if self._text.lstrip().startswith("{"):
             # It may still be YAML, whose reader also gives the line of a duplicate key.
             with suppress(json.JSONDecodeError):
@@ -79,9 +81,13 @@ class Document:
             raise TemplateError(str(error), self.name, reader.event.start_mark.line + 1) from None
 
     def _syntax_error(self, error: Exception) -> TemplateError:
-        """PyYAML's own message quotes the line, which may hold a secret."""
+        """Turn an error of the YAML parser into one with a line and advice.
+
+        PyYAML's own message is not used: it quotes the line, which may hold a secret.
+        """
         if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
-            line = self._text.encode(errors="replace").count(b"\n", 0, getattr(error, "position", 0)) + 1
+            position = getattr(error, "position", 0)
+            line = self._text.encode(errors="replace").count(b"\n", 0, position) + 1
             advice = character_advice(self._text_of_line(line), only_invisible=True) or "remove it"
             return TemplateError(f"the file has a control character or is not UTF-8; {advice}", self.name, line)
         index = error.problem_mark.line
@@ -99,16 +105,21 @@ class Document:
 
     def _text_of_line(self, number: int) -> str:
         """Return a line, counted from 1, or an empty string if there is no such line."""
+        if number <= 0:
+            return ""
         start = 0
         for _ in paced(range(number - 1)):
             start = self._text.find("\n", start) + 1
             if not start:
                 return ""
         end = self._text.find("\n", start)
-        return self._text[start : end if end >= 0 else None] if number > 0 else ""
+        return self._text[start:] if end < 0 else self._text[start:end]
 
     def line(self, path: Path) -> int:
-        """The line of as much of the path as is written out. 0 if there is none, or only one."""
+        """Return the line number of the longest part of a path that is written out.
+
+        It is 0 if no part is, or if the file has only one line.
+        """
         if self._lines is None:
             self._lines = _Lines(self._text)
         return self._lines.find(path)
@@ -118,8 +129,9 @@ class Document:
         path = (*prefix, *error.path)
         line = self.line(path)
         hint = getattr(error, "hint", "")
-        if line in self._odd_lines and self._odd_lines[line].lower() not in f"{error} {hint}".lower():
-            hint = f"{hint} (in this line, {self._odd_lines[line]})".strip()
+        odd_advice = self._odd_lines.get(line)
+        if odd_advice is not None and odd_advice.lower() not in f"{error} {hint}".lower():
+            hint = f"{hint} (in this line, {odd_advice})".strip()
         shown = tuple(error.masks.get(key, key) if isinstance(key, str) else key for key in path)
         found = TemplateError(str(error), self.name, line, shown, hint)
         found.keys = path
@@ -128,7 +140,7 @@ class Document:
 
     @contextmanager
     def locating(self, *prefix: Any) -> Iterator[None]:
-        """Turn a BadProperty into a TemplateError."""
+        """Turn a BadProperty from the block into a TemplateError with its line. `prefix` is put before its path."""
         try:
             yield
         except BadProperty as error:
@@ -150,7 +162,10 @@ def _odd_lines(text: str) -> dict[int, str]:
 
 
 def parse_json(text: str, meter: Meter) -> Any:
-    """Raises JSONDecodeError, or BadProperty for JSON that can't be used."""
+    """Parse JSON, and charge the meter for the value.
+
+    Raises JSONDecodeError, or BadProperty for JSON that can't be used.
+    """
     try:
         decoder = json.JSONDecoder(
             object_pairs_hook=_unique, parse_constant=str, parse_int=plain_value, parse_float=_finite
@@ -158,7 +173,7 @@ def parse_json(text: str, meter: Meter) -> Any:
         # This meter only stops what can't be paid for. The caller's pays for the finished value.
         value = metered_json(text, decoder, Meter(meter.limit_bytes))
         meter.weigh(value)
-        json.dumps(value, ensure_ascii=False).encode()
+        json.dumps(value, ensure_ascii=False).encode()  # fails on half of a surrogate pair
     except RecursionError:
         raise BadProperty(TOO_DEEP) from None
     except UnicodeError:
@@ -175,13 +190,16 @@ def metered_json(text: str, decoder: Any, meter: Meter) -> Any:
     if sum(map(text.count, ",[{")) > _UNMETERED_ITEMS_MAX:
 
         def paying(scan: Callable[[str, int], Any]) -> Callable[[str, int], Any]:
+            """Wrap a scanner, so that each item is charged to the meter."""
+
             def scan_item(whole: str, index: int) -> Any:
                 meter.spend(NODE_BYTES)
                 return scan(whole, index)
 
             return scan_item
 
-        parse_array, parse_object = decoder.parse_array, decoder.parse_object
+        parse_array = decoder.parse_array
+        parse_object = decoder.parse_object
         decoder.parse_array = lambda at, scan: parse_array(at, paying(scan))
         decoder.parse_object = lambda at, strict, scan, *hooks: parse_object(at, strict, paying(scan), *hooks)
         decoder.scan_once = py_make_scanner(decoder)
@@ -189,20 +207,24 @@ def metered_json(text: str, decoder: Any, meter: Meter) -> Any:
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(found := dict(pairs)) < len(pairs):
+    """Return the pairs of a JSON object as a map. Raises JSONDecodeError if a key appears twice."""
+    found = dict(pairs)
+    if len(found) < len(pairs):
         raise json.JSONDecodeError("a key appears twice", "", 0)
     return found
 
 
 def _finite(text: str) -> float | str:
-    return number if math.isfinite(number := float(text)) else text
+    """Parse a float. One that would be infinite stays text."""
+    number = float(text)
+    return number if math.isfinite(number) else text
 
 
 def plain_value(text: str) -> Any:
-    """The value of a scalar without quotes, by YAML 1.1."""
+    """Return the null, boolean, number or string that a scalar without quotes means in YAML 1.1."""
     if text in _WORDS:
         return _WORDS[text]
-    if text[0] > "9":
+    if text[0] > "9":  # no number begins so
         return text
     if match := _INTEGER.fullmatch(text):
         return int(text, 8 if match["octal"] else 0)
@@ -223,10 +245,13 @@ class _Lines:
         if "\n" in text.strip():
             with suppress(yaml.YAMLError):
                 take = _Loader(text).get_event
-                *_, event = take(), take(), take()
+                take()  # the start of the stream
+                take()  # the start of the document
+                event = take()
                 self._add(None, 0, event, take)
 
     def _add(self, key: str | None, line: int, event: Any, take: Callable[[], Any]) -> None:
+        """Record the entry that begins with `event`, and all entries inside it. `take` gives the next YAML event."""
         pace()
         number = len(self._keys)
         self._keys.append(key)
@@ -235,8 +260,11 @@ class _Lines:
         is_map = isinstance(event, yaml.MappingStartEvent)
         if isinstance(event, yaml.CollectionStartEvent):
             while not isinstance(first := take(), yaml.CollectionEndEvent):
-                name = getattr(first, "value", "") if is_map else None
-                self._add(name, first.start_mark.line + 1, take() if is_map else first, take)
+                inner_line = first.start_mark.line + 1
+                if is_map:
+                    self._add(getattr(first, "value", ""), inner_line, take(), take)
+                else:
+                    self._add(None, inner_line, first, take)
         self._ends[number] = len(self._keys)
 
     def find(self, path: Path) -> int:
@@ -250,8 +278,10 @@ class _Lines:
         return self._lines[found] if found else 0
 
     def _child(self, parent: int, key: str) -> int | None:
+        """Return the number of the entry with this key or index directly inside `parent`, or None."""
         end = min(self._ends[parent], len(self._keys)) if self._keys else 0
-        wanted_index = int(key) if key.isascii() and key.isdigit() and len(key) < 10 else -1
+        is_index = key.isascii() and key.isdigit() and len(key) < 10
+        wanted_index = int(key) if is_index else -1
         number = parent + 1
         index = 0
         while number < end:
@@ -267,15 +297,18 @@ class Reader:
     """Builds the value of a YAML text. `event` is the last one taken, which gives a mistake its line."""
 
     def __init__(self, text: str, meter: Meter) -> None:
-        self._get_event, self._meter = _Loader(text).get_event, meter
+        self._get_event = _Loader(text).get_event
+        self._meter = meter
         self._anchors: dict[str, Any] = {}
         self.event: Any = self._get_event()
 
     def _take(self) -> Any:
+        """Return the next YAML event, and keep it in `event`."""
         self.event = self._get_event()
         return self.event
 
     def document(self) -> Any:
+        """Read the text's only document, and return its value. None for an empty text. Raises BadProperty."""
         if isinstance(self._take(), yaml.StreamEndEvent):
             return None
         value = self._value(self._take(), 0)
@@ -301,6 +334,7 @@ class Reader:
         return bool(first == second) and repr(first) == repr(second)  # 1 equals True
 
     def _value(self, event: Any, depth: int, *, is_key: bool = False) -> Any:
+        """Build the value that begins with `event`: an alias, a scalar, a map or a list. Raises BadProperty."""
         kind = type(event)
         self._meter.spend(NODE_BYTES)
         if kind is yaml.AliasEvent:
@@ -311,7 +345,8 @@ class Reader:
         if event.tag and event.tag not in _TAGS:
             raise BadProperty("YAML tags are not supported; write `{function: ...}`, or quote a string with `!`")
         if kind is yaml.ScalarEvent:
-            is_text = is_key or (event.tag in _TEXT_TAGS if event.tag else event.style)
+            is_marked_as_text = event.tag in _TEXT_TAGS if event.tag else event.style
+            is_text = is_key or is_marked_as_text
             value = self.string(event) if is_text else self.scalar(event)
         elif depth >= DEPTH_MAX:
             raise BadProperty(TOO_DEEP)
@@ -326,6 +361,7 @@ class Reader:
         return value
 
     def _map(self, depth: int) -> dict[str, Any]:
+        """Read the entries of a map up to its end, and apply its `<<` merges. Raises BadProperty."""
         found: dict[str, Any] = {}
         merged: list[Any] = []
         while type(event := self._take()) is not yaml.MappingEndEvent:

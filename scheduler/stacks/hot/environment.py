@@ -17,12 +17,21 @@ from scheduler.stacks.hot.schema import BadProperty
 MASK: Final = "******"
 _MERGE: Final = "parameter_merge_strategies"
 _STRATEGIES: Final = ("overwrite", "merge", "deep_merge")
-_VALUES: Final = ("parameters", "parameter_defaults")
-_SECTIONS: Final = (*_VALUES, "resource_registry", _MERGE, "event_sinks", "encrypted_param_names")
+_SECTIONS: Final = (
+    "parameters",
+    "parameter_defaults",
+    "resource_registry",
+    _MERGE,
+    "event_sinks",
+    "encrypted_param_names",
+)
 
 
 class Environment:
-    """`origins` has the file that last set a value, by section and name."""
+    """The merged parameters, defaults and resource registry of a stack's environment files.
+
+    `origins` has the file that last set a value, by section and name.
+    """
 
     def __init__(self, declared: Mapping[str, Parameter]) -> None:
         self.parameters: dict[str, Any] = {}
@@ -33,7 +42,7 @@ class Environment:
         self._strategies: dict[str, str] = {}
 
     def add(self, document: Document, files: Container[str], meter: Meter) -> None:
-        """Raises TemplateError."""
+        """Merge an environment file over the earlier ones. `files` has the names of all files. Raises TemplateError."""
         with document.locating():
             data = as_map(document.data, keys=_SECTIONS, what="section")
             if data.get("event_sinks"):
@@ -43,39 +52,64 @@ class Environment:
                 if strategy not in _STRATEGIES:
                     raise unknown("merge strategy", strategy, _STRATEGIES, _MERGE, name)
             self._strategies |= strategies
-            for section, values in zip(_VALUES, (self.parameters, self.parameter_defaults), strict=True):
-                for name, value in paced(as_map(data.get(section), section).items()):
-                    if value is not None:
-                        with document.locating(section, name):
-                            values[name] = self._merged(name, values.get(name), value, meter)
-                        self.origins[section, name] = document
-            base, path = registry_base(document.name, document.data), ("resource_registry",)
-            merge_registry(self.registry, data.get(path[0]), path, lambda name: find_file(name, base, files) or name)
+            self._merge_section(document, "parameters", self.parameters, meter)
+            self._merge_section(document, "parameter_defaults", self.parameter_defaults, meter)
+            base = registry_base(document.name, document.data)
+
+            def key_of(name: str) -> str:
+                return find_file(name, base, files) or name
+
+            merge_registry(self.registry, data.get("resource_registry"), ("resource_registry",), key_of)
+
+    def _merge_section(self, document: Document, section: str, values: dict[str, Any], meter: Meter) -> None:
+        """Merge a section of a file into `values`, and note their origin. A null changes nothing."""
+        given = as_map(document.data.get(section), section)
+        for name, value in paced(given.items()):
+            if value is None:
+                continue
+            with document.locating(section, name):
+                values[name] = self._merged(name, values.get(name), value, meter)
+            self.origins[section, name] = document
 
     def _merged(self, name: str, old: Any, new: Any, meter: Meter) -> Any:
+        """Combine a parameter's earlier value with a new one, by its merge strategy."""
         strategy = self._strategies.get(name) or self._strategies.get("default", "overwrite")
         if old is None or strategy == "overwrite":
             return new
         meter.weigh(old)
         if parameter := self._declared.get(name):
-            old, new = parameter.convert(old, meter), parameter.convert(new, meter)
+            old = parameter.convert(old, meter)
+            new = parameter.convert(new, meter)
         return _merge(old, new, is_deep=strategy == "deep_merge")
 
     def top_registry(self, meter: Meter) -> Registry:
+        """Return the resource registry as the top stack sees it."""
         types = dict(self.registry)
-        return Registry(types, list(types.pop("resources").items()), meter)
+        resources = types.pop("resources")
+        return Registry(types, list(resources.items()), meter)
 
     def as_dict(self, hidden: Container[str] = ()) -> dict[str, Any]:
-        """As the API shows it, with the values of these parameters masked."""
-        shown = {
-            section: {name: MASK if name in hidden else value for name, value in values.items()}
-            for section, values in zip(_VALUES, (self.parameters, self.parameter_defaults), strict=True)
+        """Return the environment as the API shows it, with the values of the `hidden` parameters masked."""
+
+        def masked(values: dict[str, Any]) -> dict[str, Any]:
+            return {name: MASK if name in hidden else value for name, value in values.items()}
+
+        return {
+            "parameters": masked(self.parameters),
+            "parameter_defaults": masked(self.parameter_defaults),
+            "resource_registry": dict(self.registry),
+            "event_sinks": [],
         }
-        return {**shown, "resource_registry": dict(self.registry), "event_sinks": []}
 
 
 def _merge(old: Any, new: Any, *, is_deep: bool) -> Any:
+    """Merge two maps, or concatenate two strings or lists. Otherwise `new` wins. `is_deep` also merges within maps."""
     if isinstance(old, dict) and isinstance(new, dict):
-        given = {key: each for key, each in new.items() if each is not None}
-        return old | {key: _merge(old.get(key), each, is_deep=True) if is_deep else each for key, each in given.items()}
-    return old + new if type(old) is type(new) and isinstance(new, str | list) else new
+        merged = dict(old)
+        for key, each in new.items():
+            if each is not None:
+                merged[key] = _merge(old.get(key), each, is_deep=True) if is_deep else each
+        return merged
+    if type(old) is type(new) and isinstance(new, str | list):
+        return old + new
+    return new

@@ -27,9 +27,13 @@ class TemplateError(RequestError):
     cause: BadProperty | None = None
 
     def __init__(self, problem: str, file: str = "", line: int = 0, path: Path = (), hint: str = "") -> None:
-        self.problem, self.file, self.line, self.path = problem, file, line, ".".join(map(brief, path))
+        self.problem = problem
+        self.file = file
+        self.line = line
+        self.path = ".".join(map(brief, path))
         self.keys = path
-        parts = (f"{file}:{line}" if line else file, self.path, f"{problem} {hint}".strip())
+        place = f"{file}:{line}" if line else file
+        parts = (place, self.path, f"{problem} {hint}".strip())
         super().__init__(": ".join(filter(None, parts)))
 
 
@@ -65,13 +69,15 @@ class TooLarge(BadProperty):
 
 
 def brief(value: object) -> str:
-    """A name or value for a message: short, and on one line."""
+    """Return a name or value as text for a message: at most 120 characters of it, and on one line."""
     text = str(value)
-    text = text if len(text) <= 120 else f"{text[:117]}..."
+    if len(text) > 120:
+        text = f"{text[:117]}..."
     return text if text.isprintable() and text else repr(text)
 
 
 def kind_of(value: object) -> str:
+    """Name the type of a value for a message, such as `a map`."""
     kinds = {dict: "a map", list: "a list", str: "a string", bool: "a boolean", int: "a number", float: "a number"}
     return "empty" if value is None else kinds.get(type(value), "a value of another resource")
 
@@ -106,17 +112,30 @@ def suggestion(name: object, known: Iterable[str]) -> str:
     return _advice(name, nearest(name, choices), choices)
 
 
-def _advice(name: object, meant: str, choices: list[str]) -> str:
+def correction(name: object, known: Iterable[str]) -> str:
+    """Say how to correct a misspelt name. Empty if it has no odd character and is like none of those known."""
+    return _correction(name, nearest(name, known))
+
+
+def _correction(name: object, meant: str) -> str:
+    """Say how to turn `name` into `meant`, which may be empty. Empty if there is nothing to say."""
     if advice := character_advice(str(name)):
         return advice
     if advice := character_advice(meant):
         return f"{advice} in {brief(meant)}"
-    if meant:
-        return f"did you mean {brief(meant)}?"
+    return f"did you mean {brief(meant)}?" if meant else ""
+
+
+def _advice(name: object, meant: str, choices: list[str]) -> str:
+    """Say what to write in place of `name`: a correction if there is one, else a list of the choices."""
+    if advice := _correction(name, meant):
+        return advice
     if not choices:
         return "there are none"
     listed = ", ".join(map(brief, sorted(choices)[:25]))
-    return f"choose from {listed}{', ...' if len(choices) > 25 else ''}"
+    if len(choices) > 25:
+        listed += ", ..."
+    return f"choose from {listed}"
 
 
 def unknown(what: str, name: object, known: Iterable[str], *path: Any, problem: str = "") -> UnknownName:
@@ -131,7 +150,10 @@ def unknown(what: str, name: object, known: Iterable[str], *path: Any, problem: 
 
 
 def as_map(value: object, *path: Any, keys: Collection[str] | None = None, what: str = "key") -> dict[str, Any]:
-    """A map that has no other than these keys. None counts as an empty one."""
+    """Return the value, which must be a map with no other than these `keys`. None counts as an empty map.
+
+    Raises BadProperty at `path`. Its message calls a key `what`.
+    """
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -144,18 +166,20 @@ def as_map(value: object, *path: Any, keys: Collection[str] | None = None, what:
 
 
 def as_list(value: object, *path: Any) -> list[Any]:
-    """None counts as an empty list."""
+    """Return the value, which must be a list. None counts as an empty list. Raises BadProperty at `path`."""
     if value is not None and not isinstance(value, list):
         raise BadProperty(f"expected a list (`[a, b]`), but this is {described(value)}", *path)
     return value or []
 
 
 def as_text(value: object, *path: Any) -> str:
+    """Return the value, which must be a string. Raises BadProperty at `path`."""
     if not isinstance(value, str):
         raise BadProperty(f"expected a string, but this is {kind_of(value)}", *path)
     return value
 
 
 def prefixed(error: BadProperty, *keys: Any) -> BadProperty:
+    """Put keys before the path of an error, and return the same error."""
     error.path = (*keys, *error.path)
     return error

@@ -14,7 +14,17 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 from scheduler.stacks.hot.advice import lacked
 from scheduler.stacks.hot.definition import Definition, Resolver
-from scheduler.stacks.hot.errors import BadCall, BadName, LeftOut, Path, TooLarge, brief, suggestion, unknown
+from scheduler.stacks.hot.errors import (
+    BadCall,
+    BadName,
+    LeftOut,
+    Path,
+    TooLarge,
+    brief,
+    correction,
+    suggestion,
+    unknown,
+)
 from scheduler.stacks.hot.functions import PURE, BadArguments, Undecided, expect, known, positional
 from scheduler.stacks.hot.limits import DEPTH_MAX, NODE_BYTES, Meter
 from scheduler.stacks.hot.pacing import pace
@@ -24,12 +34,12 @@ from scheduler.stacks.hot.template import Template
 from scheduler.stacks.hot.versions import CONDITION_FUNCTIONS, FUNCTIONS, WALLABY, calls, mistaken_call, needs
 
 _OMITTED: Final = object()
-"""From an `if` of two arguments whose condition is false."""
+"""The result of an `if` of two arguments whose condition is false. Its list or map leaves the entry out."""
 _FACADE: Final = {"Metadata": "metadata", "DeletionPolicy": "deletion_policy", "UpdatePolicy": "update_policy"}
 
 
 class _MaybeOmitted(NamedTuple):
-    """From an `if` of two arguments whose condition is unknown. A list with it has no known length."""
+    """The result of an `if` of two arguments whose condition is unknown. A list with it has no known length."""
 
     value: Unknown
 
@@ -63,39 +73,52 @@ class Context:
 
 
 class Evaluation:
-    """One use of a context. It raises BadProperty, with a path from the top of the template."""
+    """Evaluates parts of a template in one context, and records what they read.
+
+    It raises BadProperty, with a path from the top of the template. A `node` is a part as written, and `at` is its path.
+    """
 
     def __init__(self, context: Context, resolver: Resolver | None = None) -> None:
         self.meter = Meter()
         self.reads: list[Read] = []
         self.results: dict[Path, Any] = {}
-        """By the place of each call."""
-        self._context, self._resolver, self._version = context, resolver, context.template.version
+        """The result of each call, by its place."""
+        self._context = context
+        self._resolver = resolver
+        self._version = context.template.version
         self._calls = calls(self._version, False) if self._version else {}
         self._is_certain = True
         self._open_conditions: dict[str, int] = {}
 
     def value(self, node: Any, at: Path) -> Any:
+        """Return a node with all of its functions evaluated. None if an `if` omits the whole of it."""
         value = self._walk(node, at)
-        return None if value is _OMITTED else value.value if type(value) is _MaybeOmitted else value
+        if value is _OMITTED:
+            return None
+        return value.value if type(value) is _MaybeOmitted else value
 
     def holds(self, body: Values, at: Path) -> bool | Unknown:
-        """The condition of a resource or output."""
+        """Return whether the condition of a resource or output holds. True if its body has none."""
         return body.get("condition") is None or self.condition(body["condition"], (*at, "condition"))
 
     def output(self, name: str) -> Any:
-        body, at = self._context.template.outputs[name], ("outputs", name, "value")
-        node, holds = body["value"], self.holds(body, at[:2])
+        """Return the value of an output. None if its condition is false, and `Unknown` if that is undecided."""
+        body = self._context.template.outputs[name]
+        node = body["value"]
+        at = ("outputs", name, "value")
+        holds = self.holds(body, ("outputs", name))
         if isinstance(holds, Unknown):
             self._possible(node, at, holds)
             return holds
         # An output may be any map, so no type reveals a misspelt function.
         key = next(iter(node)) if isinstance(node, dict) and len(node) == 1 else ""
-        if key.startswith(("get", "str_", "list_")) and key not in self._calls and (mistake := mistaken_call(node)):
+        is_suspect = key.startswith(("get", "str_", "list_")) and key not in self._calls
+        if is_suspect and (mistake := mistaken_call(node)):
             raise BadName(mistake, *at)
         return self.value(node, at) if holds else None
 
     def _walk(self, node: Any, at: Path) -> Any:
+        """Evaluate a node recursively. Unlike `value`, it may return `_OMITTED` or a `_MaybeOmitted`."""
         if isinstance(node, str):
             self.meter.spend(len(node))
         elif isinstance(node, dict):
@@ -104,7 +127,8 @@ class Evaluation:
             self.meter.spend(NODE_BYTES * len(node) + sum(map(len, node)))
             found = {}
             for key, each in node.items():
-                if (value := self._walk(each, (*at, key))) is not _OMITTED:
+                value = self._walk(each, (*at, key))
+                if value is not _OMITTED:
                     found[key] = value.value if type(value) is _MaybeOmitted else value
             return found
         elif isinstance(node, list):
@@ -117,6 +141,7 @@ class Evaluation:
         return node
 
     def _call(self, name: str, node: Any, at: Path) -> Any:
+        """Evaluate a call of the function `name`, whose arguments are `node`. `Unknown` if they don't decide it."""
         if refusal := self._calls[name]:
             raise BadCall(refusal, *at, name)
         self.meter.spend(NODE_BYTES * 2)
@@ -127,7 +152,10 @@ class Evaluation:
             return self._logic(name, node, (*at, name))
         arguments = self.value(node, (*at, name))
         try:
-            result = PURE[name](arguments, self.meter) if name in PURE else self._READERS[name](self, arguments, at)
+            if name in PURE:
+                result = PURE[name](arguments, self.meter)
+            else:
+                result = self._READERS[name](self, arguments, at)
             self.meter.weigh(result)
         except Undecided as undecided:
             return undecided.result
@@ -140,13 +168,19 @@ class Evaluation:
         return result
 
     def condition(self, node: Any, at: Path) -> bool | Unknown:
-        """Which branch a hidden parameter chooses is no secret."""
-        outer = self._calls, self.reads
-        self._calls, self.reads = calls(self._version, True), []
+        """Evaluate a condition: a boolean, a condition's name, or a call such as `equals`.
+
+        What it reads is not recorded, because which branch a hidden parameter chooses is no secret.
+        """
+        outer_calls = self._calls
+        outer_reads = self.reads
+        self._calls = calls(self._version, True)
+        self.reads = []
         try:
             value = self.value(node, at)
         finally:
-            self._calls, self.reads = outer
+            self._calls = outer_calls
+            self.reads = outer_reads
         if isinstance(value, str):
             return self._named_condition(value, at)
         if not isinstance(value, bool | Unknown):
@@ -154,7 +188,9 @@ class Evaluation:
         return value
 
     def _named_condition(self, name: str, at: Path) -> bool | Unknown:
-        decided, declared = self._context.conditions, self._context.template.conditions
+        """Return the value of a declared condition, which is evaluated only once. Raises BadName for a cycle."""
+        decided = self._context.conditions
+        declared = self._context.template.conditions
         if name not in decided:
             if name not in declared:
                 raise unknown("condition", name, declared, *at)
@@ -170,6 +206,7 @@ class Evaluation:
         return decided[name]
 
     def _logic(self, name: str, node: Any, at: Path) -> bool | Unknown:
+        """Evaluate `not`, `and` or `or`. The result is `Unknown` only if the known operands don't decide it."""
         if name == "not":
             value = self.condition(node, at)
             return value if isinstance(value, Unknown) else not value
@@ -177,27 +214,39 @@ class Evaluation:
             raise _usage(name, "needs a list", at)
         values = [self.condition(each, (*at, index)) for index, each in enumerate(node)]
         decisive = name == "or"
-        return decisive if decisive in values else first_unknown(values) or not decisive
+        if decisive in values:
+            return decisive
+        return first_unknown(values) or not decisive
 
     def _if(self, node: Any, at: Path) -> Any:
+        """Evaluate `if`.
+
+        Under an unknown condition both branches are checked, and the result is known only if they agree.
+        """
         if not isinstance(node, list) or len(node) not in (2, 3):
             raise _usage("if", "needs a condition and its values", at)
         if len(node) == 2 and self._version < WALLABY:
             raise BadName(needs("`if` without a third argument", WALLABY), *at)
-        holds, node = self.condition(node[0], (*at, 0)), [*node, _OMITTED]
+        holds = self.condition(node[0], (*at, 0))
+        arguments = [*node, _OMITTED]
         if not isinstance(holds, Unknown):
             index = 1 if holds else 2
-            return self._walk(node[index], (*at, index))
+            return self._walk(arguments[index], (*at, index))
         result = Unknown(holds.resource)
-        first, second = (self._possible(node[index], (*at, index), result) for index in (1, 2))
+        first = self._possible(arguments[1], (*at, 1), result)
+        second = self._possible(arguments[2], (*at, 2), result)
         if first == second and repr(first) == repr(second):  # 1 equals True
             return first
         may_omit = any(each is _OMITTED or type(each) is _MaybeOmitted for each in (first, second))
         return _MaybeOmitted(result) if may_omit else result
 
     def _possible(self, node: Any, at: Path, fallback: Unknown) -> Any:
-        """Evaluate what may never be used. Only a wrong name or size is a mistake for certain."""
-        was_certain, self._is_certain = self._is_certain, False
+        """Evaluate a branch that may never be used, and return `fallback` if that fails.
+
+        Only a wrong name or size is raised, because it is a mistake for certain.
+        """
+        was_certain = self._is_certain
+        self._is_certain = False
         try:
             return self._walk(node, at)
         except (BadName, TooLarge):
@@ -208,15 +257,16 @@ class Evaluation:
             self._is_certain = was_certain
 
     def _get_param(self, arguments: Any, at: Path) -> Any:
+        """Evaluate `get_param`: a parameter, or the part of it that a path leads to. A wrong path gives an empty string."""
         name, *path = positional(arguments, 1) if isinstance(arguments, list) else [arguments]
-        parameters, hidden = self._context.parameters, self._context.hidden
+        parameters = self._context.parameters
+        hidden = self._context.hidden
         if hidden and (not isinstance(name, str) or name in hidden):
             self.reads.append(Read(at))
         if expect(str, name) not in parameters:
             error = BadName(f"The Parameter ({brief(name)}) was not provided.")
-            near = suggestion(name, parameters)
-            is_advice = not near.startswith(("choose from", "there are none"))
-            error.hint = near[0].upper() + near[1:] if is_advice else "Declare it under `parameters`."
+            advice = correction(name, parameters)
+            error.hint = advice[0].upper() + advice[1:] if advice else "Declare it under `parameters`."
             raise error
         value = parameters[name]
         for key in path:
@@ -229,7 +279,12 @@ class Evaluation:
         return value
 
     def _resource(self, name: Any, attribute: list[Any] | None, at: Path) -> Definition[Any]:
+        """Return the definition of the resource that a call names, and record the read.
+
+        `attribute` is None for `get_resource`. Raises BadProperty if there is no such resource, or the name comes from one.
+        """
         where = (*at, "get_attr", 0) if attribute is not None else at
+        # The latest reads are those of this call's own arguments.
         for read in reversed(self.reads):
             if read.at[: len(at)] != at:
                 break
@@ -248,10 +303,14 @@ class Evaluation:
         return self._context.resources[name]
 
     def _get_resource(self, name: Any, at: Path) -> Any:
+        """Evaluate `get_resource`: the resource's reference, or `Unknown` without a resolver."""
         self._resource(name, None, at)
-        return self._resolver.reference(name) if self._resolver else Unknown(self._context.path + name, True)
+        if self._resolver:
+            return self._resolver.reference(name)
+        return Unknown(self._context.path + name, is_reference=True)
 
     def _get_attr(self, arguments: Any, at: Path) -> Any:
+        """Evaluate `get_attr`, and check that the type has the attribute. `Unknown` without a resolver."""
         name, *path = positional(arguments, 1)
         schema = self._resource(name, path, at).schema
         if path and not schema.has_attribute(expect(str, path[0])):
@@ -260,17 +319,23 @@ class Evaluation:
             raise BadCall(f"{name} has no attribute {brief(path[0])}; {suggestion(path[0], schema.attributes)}")
         if not all(isinstance(key, str | int) for key in known(path)):
             raise BadArguments("takes only strings and whole numbers")
-        return self._resolver.attribute(name, path) if self._resolver else Unknown(self._context.path + name)
+        if self._resolver:
+            return self._resolver.attribute(name, path)
+        return Unknown(self._context.path + name)
 
     def _ref(self, name: Any, at: Path) -> Any:
+        """Evaluate `Ref`: as `get_resource` for the name of a resource, else as `get_param`."""
         is_resource = expect(str, name) in self._context.resources
         return self._get_resource(name, at) if is_resource else self._get_param(name, at)
 
     def _get_file(self, name: Any, _: Path) -> str:
+        """Evaluate `get_file`: the text of a file that was sent with the template."""
         return self._context.read_file(expect(str, name))
 
     def _facade(self, name: Any, at: Path) -> Any:
-        if (section := _FACADE.get(expect(str, name), name)) not in _FACADE.values():
+        """Evaluate `resource_facade`: the metadata, update policy or deletion policy of the parent resource."""
+        section = _FACADE.get(expect(str, name), name)
+        if section not in _FACADE.values():
             raise unknown("section", name, _FACADE.values())
         if self._context.facade is None:
             raise BadProperty("resource_facade works only in a nested template; use a parameter")
@@ -290,4 +355,6 @@ class Evaluation:
 
 
 def _usage(name: str, problem: str, at: Path) -> BadProperty:
-    return BadProperty(f"{name} {problem}; write {name}: {(FUNCTIONS | CONDITION_FUNCTIONS)[name].usage}", *at)
+    """Make the error for a wrong call of a function, which says how to call it."""
+    function = (FUNCTIONS | CONDITION_FUNCTIONS)[name]
+    return BadProperty(f"{name} {problem}; write {name}: {function.usage}", *at)

@@ -45,17 +45,21 @@ class Undecided(Exception):
 
 
 class BadArguments(BadProperty):
-    """The template's. The evaluator adds how to call the function."""
+    """The template's: a function got arguments that it can't take. The evaluator adds how to call the function."""
 
 
 def known(value: T) -> T:
+    """Return the value. Raises Undecided if it has an `Unknown` at any depth."""
     if cause := first_unknown(value):
         raise Undecided(cause)
     return value
 
 
 def expect(kind: type[T], value: object) -> T:
-    """None counts as empty."""
+    """Return an argument that must be of this type. None gives the type's empty value.
+
+    Raises Undecided for an `Unknown`, and BadProperty for any other type.
+    """
     if isinstance(value, kind):
         return value
     if isinstance(value, Unknown):
@@ -68,26 +72,33 @@ def expect(kind: type[T], value: object) -> T:
 
 
 def positional(arguments: object, least: int, most: float = math.inf) -> list[Any]:
+    """Return a function's arguments, which must be a list of `least` to `most` items. Raises BadArguments."""
     found = expect(list, arguments)
-    if not least <= len(found) <= most:
-        raise BadArguments(f"got too {'few' if len(found) < least else 'many'} arguments")
+    if len(found) < least:
+        raise BadArguments("got too few arguments")
+    if len(found) > most:
+        raise BadArguments("got too many arguments")
     return found
 
 
 def _named(arguments: object, *required: str, optional: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Return a function's arguments, which must be a map of the required keys and any optional ones. Raises BadProperty."""
     found = as_map(expect(dict, arguments), keys=required + optional, what="argument")
-    if missing := [name for name in required if name not in found]:
-        raise BadArguments(f"lacks {missing[0]}")
+    for name in required:
+        if name not in found:
+            raise BadArguments(f"lacks {name}")
     return found
 
 
 def _text(value: object) -> str:
+    """Return a value as it is put into a string: JSON for a map or list, and nothing for null."""
     if isinstance(known(value), dict | list):
         return json.dumps(value, sort_keys=True)
     return "" if value is None else str(value)
 
 
 def _list_join(arguments: Any, meter: Meter) -> str:
+    """Evaluate `list_join`: join the items of one or more lists with a separator."""
     separator, *lists = positional(arguments, 2)
     separator = expect(str, separator)
     items = [_text(item) for each in lists for item in expect(list, each or None)]
@@ -96,9 +107,14 @@ def _list_join(arguments: Any, meter: Meter) -> str:
 
 
 def _str_replace(arguments: Any, meter: Meter, *, must_occur: bool = False, must_be_set: bool = False) -> str:
-    """Longer placeholders come first, and what was put in is not searched again."""
+    """Evaluate `str_replace`: replace the placeholders of `params` in the text `template`.
+
+    Longer placeholders come first, and what was put in is not searched again. `must_occur` refuses a placeholder that
+    the text lacks, and `must_be_set` one with an empty value.
+    """
     named = _named(arguments, "template", "params")
-    values, template = expect(dict, named["params"]), expect(str, named["template"])
+    values = expect(dict, named["params"])
+    template = expect(str, named["template"])
     pieces = [template]  # text and placeholders alternate
     for name in sorted(values, key=lambda each: (-len(each), each)):
         if not name:
@@ -118,16 +134,22 @@ def _str_replace(arguments: Any, meter: Meter, *, must_occur: bool = False, must
 
 
 def _split_pieces(pieces: list[str], name: str) -> list[str]:
+    """Split the texts of `pieces` at a placeholder. Texts and placeholders alternate, in the result too."""
     found = []
     for index, piece in enumerate(pieces):
-        if index % 2 or name not in piece:
+        is_placeholder = index % 2 == 1
+        if is_placeholder or name not in piece:
             found.append(piece)
-        else:
-            found += [each for part in piece.split(name) for each in (name, part)][1:]
+            continue
+        first, *others = piece.split(name)
+        found.append(first)
+        for part in others:
+            found += (name, part)
     return found
 
 
 def _str_split(arguments: Any, meter: Meter) -> Any:
+    """Evaluate `str_split`: return the parts of a text, or the one at an index."""
     separator, text, *index = positional(arguments, 2, 3)
     if text is None:
         return None
@@ -145,19 +167,23 @@ def _str_split(arguments: Any, meter: Meter) -> Any:
 
 
 def _repeat(arguments: Any, meter: Meter) -> list[Any]:
+    """Evaluate `repeat`: fill in the template for each combination of the lists' items, or for each row of them."""
     named = _named(arguments, "for_each", "template", optional=("permutations",))
     loops = expect(dict, named["for_each"])
     if not loops or "" in loops:
         raise BadArguments("lacks a placeholder")
     lists = [list(each) if isinstance(each, dict) else expect(list, each) for each in loops.values()]
     permutes = expect(bool, named.get("permutations", True))
-    if not permutes and len({len(each) for each in loops.values() if each is not None}) > 1:
-        raise BadProperty("without permutations, all lists must have the same length", "for_each")
+    if not permutes:
+        lengths = {len(each) for each in loops.values() if each is not None}
+        if len(lengths) > 1:
+            raise BadProperty("without permutations, all lists must have the same length", "for_each")
     rows = itertools.product(*lists) if permutes else zip(*lists, strict=False)
     return [_filled(named["template"], dict(zip(loops, row, strict=True)), meter) for row in rows]
 
 
 def _filled(template: Any, values: dict[str, Any], meter: Meter) -> Any:
+    """Return a copy of a `repeat` template, with the placeholders replaced in all of its strings and keys."""
     meter.spend(NODE_BYTES + len(values) * 8)
     if isinstance(template, list):
         return [_filled(each, values, meter) for each in template]
@@ -166,16 +192,21 @@ def _filled(template: Any, values: dict[str, Any], meter: Meter) -> Any:
     if isinstance(template, str):
         meter.spend(len(template) * len(values) // _SEARCH_SPEEDUP)
         for name, value in values.items():
-            if count := template.count(name):
-                meter.weigh(value)
-                if cause := first_unknown(value):
-                    return cause if template == name and value is cause else Unknown(cause.resource)
-                meter.spend(len(template) + count * len(text := _text(value)))
-                template = template.replace(name, text)
+            count = template.count(name)
+            if not count:
+                continue
+            meter.weigh(value)
+            if cause := first_unknown(value):
+                is_whole_value = template == name and value is cause
+                return cause if is_whole_value else Unknown(cause.resource)
+            text = _text(value)
+            meter.spend(len(template) + count * len(text))
+            template = template.replace(name, text)
     return template
 
 
 def _digest(arguments: Any, _: Meter) -> str:
+    """Evaluate `digest`: return the hash of a text in hexadecimal."""
     algorithm, value = positional(arguments, 2, 2)
     if expect(str, algorithm).lower() not in _DIGESTS:
         raise unknown("algorithm", algorithm, _DIGESTS, 0)
@@ -189,13 +220,17 @@ def _digest(arguments: Any, _: Meter) -> str:
 
 
 def _map_merge(arguments: Any, _: Meter) -> dict[str, Any]:
+    """Evaluate `map_merge`: merge a list of maps. Later keys win."""
     return {key: value for each in expect(list, arguments) for key, value in expect(dict, each).items()}
 
 
 def _map_replace(arguments: Any, _: Meter) -> dict[str, Any]:
+    """Evaluate `map_replace`: return a map with some keys renamed and some values replaced."""
     first, second = positional(arguments, 2, 2)
     named = _named(second, optional=("keys", "values"))
-    given, keys, values = (expect(dict, each) for each in (first, named.get("keys"), named.get("values")))
+    given = expect(dict, first)
+    keys = expect(dict, named.get("keys"))
+    values = expect(dict, named.get("values"))
     found: dict[str, Any] = {}
     for old, value in given.items():
         key = old if keys.get(old) is None else _text(keys[old])
@@ -209,10 +244,12 @@ def _map_replace(arguments: Any, _: Meter) -> dict[str, Any]:
 
 
 def _list_concat(arguments: Any, _: Meter) -> list[Any]:
+    """Evaluate `list_concat`: concatenate a list of lists."""
     return [item for each in expect(list, arguments) for item in expect(list, each)]
 
 
 def _list_concat_unique(arguments: Any, meter: Meter) -> list[Any]:
+    """Evaluate `list_concat_unique`: concatenate a list of lists, and keep the first of equal items."""
     found: dict[str, Any] = {}
     for item in known(_list_concat(arguments, meter)):
         found.setdefault(comparison_key(item), item)
@@ -220,6 +257,7 @@ def _list_concat_unique(arguments: Any, meter: Meter) -> list[Any]:
 
 
 def _filter(arguments: Any, _: Meter) -> Any:
+    """Evaluate `filter`: return the items of the second list that are not in the first."""
     values, items = positional(arguments, 2, 2)
     if not values or not items:
         return items
@@ -228,13 +266,18 @@ def _filter(arguments: Any, _: Meter) -> Any:
 
 
 def _contains(arguments: Any, _: Meter) -> bool:
+    """Evaluate `contains`: whether a list has a value, or a string has a substring."""
     value, items = positional(arguments, 2, 2)
     if isinstance(items, str):
         return expect(str, value) in items
-    return known(value) in expect(list, items) or value in known(items or [])
+    if known(value) in expect(list, items):
+        return True
+    known(items)  # an unknown item may turn out to be the value
+    return False
 
 
 def _equals(arguments: Any, _: Meter) -> bool:
+    """Evaluate `equals`. A resource's reference differs from the empty string even before it is known."""
     left, right = pair = positional(arguments, 2, 2)
     # Nested templates often ask whether they were given a resource.
     if "" in pair and any(isinstance(each, Unknown) and each.is_reference for each in pair):
@@ -243,23 +286,30 @@ def _equals(arguments: Any, _: Meter) -> bool:
 
 
 def _make_url(arguments: Any, _: Meter) -> str:
+    """Evaluate `make_url`: build a URL from its parts, and escape them."""
     texts = ("scheme", "username", "password", "host", "path", "fragment")
     named = known(_named(arguments, optional=(*texts, "port", "query")))
     scheme, user, password, host, path, fragment = (expect(str, named.get(name)) for name in texts)
     if ":" in scheme:
         raise BadProperty("write the scheme without `:`", "scheme")
     host = quote(host.removeprefix("[").removesuffix("]"), safe=":")
-    host = f"[{host}]" if ":" in host else host
+    if ":" in host:
+        host = f"[{host}]"
     if "port" in named:
-        if not 0 < (port := to_integer(named["port"])) < 1 << 16:
+        port = to_integer(named["port"])
+        if not 0 < port < 1 << 16:
             raise BadProperty("the port must be between 1 and 65535", "port")
         host += f":{port}"
-    login = quote(user, safe="") + (f":{quote(password, safe='')}" if password else "")
+    login = quote(user, safe="")
+    if password:
+        login += ":" + quote(password, safe="")
+    authority = f"{login}@{host}" if login else host
     query = urlencode(expect(dict, named.get("query")), safe="/")
-    return urlunsplit((scheme, f"{login}@{host}" if login else host, quote(path), query, quote(fragment)))
+    return urlunsplit((scheme, authority, quote(path), query, quote(fragment)))
 
 
 def _yaql(arguments: Any, meter: Meter) -> Any:
+    """Evaluate `yaql`. The expression is checked even if its data is not known yet."""
     named = _named(arguments, "expression", optional=("data",))
     expression = parse(expect(str, named["expression"]), meter)
     check_names(expression)
@@ -267,12 +317,16 @@ def _yaql(arguments: Any, meter: Meter) -> Any:
 
 
 def _select(arguments: Any, meter: Meter) -> Any:
+    """Evaluate `Fn::Select`: an item of a list or map, which may be JSON text. An empty string if there is no such item."""
     key, items = positional(arguments, 2, 2)
     try:
-        items = parse_json(items, meter) if items and isinstance(items, str) else items
+        if items and isinstance(items, str):
+            items = parse_json(items, meter)
         if isinstance(items, dict):
             return items.get(expect(str, key), "")
-        return expect(list, items)[to_integer(known(key))] if items else ""
+        if not items:
+            return ""
+        return expect(list, items)[to_integer(known(key))]
     except json.JSONDecodeError:
         raise BadArguments("got a string that is not JSON") from None
     except IndexError:
@@ -280,17 +334,21 @@ def _select(arguments: Any, meter: Meter) -> Any:
 
 
 def _replace(arguments: Any, meter: Meter) -> str:
+    """Evaluate `Fn::Replace`, which is `str_replace` with the arguments `[params, template]`."""
     values, template = positional(arguments, 2, 2)
     return _str_replace({"template": template, "params": values}, meter)
 
 
 def _member_list_to_map(arguments: Any, _: Meter) -> dict[str, str]:
+    """Evaluate `Fn::MemberListToMap`: make a map from strings such as `.member.0.Name=a` and `.member.0.Value=b`."""
     key, value, items = positional(arguments, 3, 3)
-    key, value = expect(str, key), expect(str, value)
+    key = expect(str, key)
+    value = expect(str, value)
     members: dict[str, dict[str, str]] = {}
     for item in expect(list, items):
         if match := re.fullmatch(r"\.member\.(\d+)\.([^=]*)=(.*)", expect(str, item), re.DOTALL):
-            members.setdefault(match[1], {})[match[2]] = match[3]
+            number, field, text = match.groups()
+            members.setdefault(number, {})[field] = text
     return {each[key]: each[value] for each in members.values() if key in each and value in each}
 
 

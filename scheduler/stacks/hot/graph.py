@@ -10,13 +10,15 @@ from scheduler.stacks.hot.schema import BadProperty
 
 
 def ordered(required: dict[str, set[str]], optional: dict[str, set[str]], meter: Meter) -> dict[str, frozenset[str]]:
-    """Each resource after what it depends on. An optional dependency that closes a cycle is dropped.
+    """Return the dependencies of each resource, in an order that puts a resource after those that it depends on.
 
-    Raises BadProperty for any other cycle. The result does not depend on the order within the sets.
+    An optional dependency that closes a cycle is dropped. Raises BadProperty for any other cycle. The result does not
+    depend on the order within the sets.
     """
-    edges = {name: sorted(each | optional[name] - {name}) for name, each in required.items()}
+    edges = {name: sorted(each | (optional[name] - {name})) for name, each in required.items()}
     while True:
-        meter.spend((len(edges) + sum(map(len, edges.values()))) * NODE_BYTES)
+        edge_count = sum(map(len, edges.values()))
+        meter.spend((len(edges) + edge_count) * NODE_BYTES)
         try:
             return {name: frozenset(edges[name]) for name in TopologicalSorter(edges).static_order()}
         except CycleError as error:
@@ -26,5 +28,6 @@ def ordered(required: dict[str, set[str]], optional: dict[str, set[str]], meter:
                 edges[name].remove(other)
                 break
         else:
-            shown = " -> ".join(cycle if len(cycle) <= 12 else [*cycle[:8], "...", *cycle[-2:]])
+            shortened = cycle if len(cycle) <= 12 else [*cycle[:8], "...", *cycle[-2:]]
+            shown = " -> ".join(shortened)
             raise BadProperty(f"Circular Dependency Found: {shown}; remove one of these links", "resources", cycle[0])

@@ -42,37 +42,44 @@ class InlineSchema(NestedSchema):
         super().__init__(template, defaults)
         self.name = INLINE_TYPE
         self.attributes = INLINE_ATTRIBUTES
+        # The default of a hidden parameter is in the template's text.
+        has_hidden_parameter = any(each.secret for each in self.fields.values())
         self.properties = INLINE_PROPERTIES | {
-            # The default of a hidden parameter is in its text.
-            "template": replace(
-                INLINE_PROPERTIES["template"], secret=any(each.secret for each in self.fields.values())
-            ),
+            "template": replace(INLINE_PROPERTIES["template"], secret=has_hidden_parameter),
             "parameters": replace(INLINE_PROPERTIES["parameters"], fields=self.fields),
         }
 
     def validate(self, properties: Values) -> None:
+        """Refuse a `context`, which would name another region or cloud. Raises BadProperty."""
         context = properties["context"]
         if isinstance(context, dict) and any(context.values()):
             raise BadProperty("a stack can't reach another region or cloud; remove context to make it here", "context")
 
     def with_empty_values(self, given: Values, *, is_lax: bool) -> Values:
+        """Return the properties, with empty values for the nulls of required parameters under `parameters`."""
         if not isinstance(given.get("parameters"), dict):
             return given
         return {**given, "parameters": super().with_empty_values(given["parameters"], is_lax=is_lax)}
 
     def arguments(self, properties: Values) -> Values:
+        """Return the values of the template's parameters, from the property `parameters`."""
         given: Values | Unknown = properties.get("parameters") or {}
-        return dict.fromkeys(self.fields, Unknown(given.resource)) if isinstance(given, Unknown) else given
+        if isinstance(given, Unknown):
+            return dict.fromkeys(self.fields, Unknown(given.resource))
+        return given
 
     def secret_arguments(self, secret: Set[str], places: Set[Path]) -> Set[str]:
+        """Return the parameters that get a secret. All do if a secret's place is not that of a single parameter."""
         used = below(places, "properties", "parameters")
         names = {path[0] if path else "" for path in used}
         return names if names <= self.fields.keys() else self.fields.keys()
 
     def as_attributes(self, outputs: dict[str, Any], errors: dict[str, str], stack_name: Any) -> dict[str, Any]:
+        """Return the attributes `outputs` and `stack_name`. An output that has failed is null."""
         return {"outputs": dict.fromkeys(errors) | outputs, "stack_name": stack_name}
 
     def output_path(self, path: Path | None) -> Path | None:
+        """Return the path among the template's outputs that an attribute reads. None for the reference and `stack_name`."""
         if path is None or path[:1] == ("stack_name",):
             return None
         return path[1:] if path[:1] == ("outputs",) else ()
@@ -81,12 +88,15 @@ class InlineSchema(NestedSchema):
         return Schema.has_attribute(self, name)
 
     def attribute(self, values: Values, path: Sequence[Any]) -> Any:
+        """Return the part of `outputs` or `stack_name` that a path of `get_attr` leads to."""
         own = {name: values.get(name) for name in self.attributes}
-        return follow(own, path[1:] if path and path[0] == "show" else path)
+        if path and path[0] == "show":
+            path = path[1:]
+        return follow(own, path)
 
 
 def inline_schema(library: Library[Any], context: Context, name: str, meter: Meter) -> Schema:
-    """Parse the template that a resource has as a property. Raises BadProperty and TemplateError."""
+    """Return the schema of an OS::Heat::Stack, by parsing its property `template`. Raises BadProperty and TemplateError."""
     at = ("resources", name, "properties", "template")
     written = context.template.resources[name].get("properties")
     node = UNKNOWN if isinstance(written, Unknown) else as_map(written, *at[:-1]).get("template")

@@ -21,10 +21,15 @@ from scheduler.stacks.hot.template import NestedSchema, Template, parse_template
 
 
 class Library(Generic[S]):
-    """Raises TemplateError. Without `need_values`, a parameter that lacks a value is `Unknown`.
+    """The parsed templates, the environment and the limits that a tree of stacks shares.
+
+    Its methods raise TemplateError.
+
+    Without `need_values`, a parameter that lacks a value is `Unknown`.
 
     patches    hide the mistakes that are already known, so that further ones can be found
     warnings   what a plan says about the source without refusing it, as the keys of a map
+    resources  the counts of resources, by whether their stacks are samples
     """
 
     root: Template
@@ -37,7 +42,9 @@ class Library(Generic[S]):
         self._source_chars = checked_chars(source)
         self._patches = patches or Patches()
         self.warnings: dict[str, None] = {}
-        self.files, self.types, self.need_values = source.files, types, need_values
+        self.files = source.files
+        self.types = types
+        self.need_values = need_values
         self.work = Total(limits.WORK_BYTES_MAX, limits.TOO_MUCH)
         self.resources = {is_sample: Total(limits.RESOURCES_MAX, limits.TOO_MANY) for is_sample in (False, True)}
         self.nested: dict[str, NestedSchema] = {}
@@ -49,21 +56,25 @@ class Library(Generic[S]):
         self.root = self._parse(source.name, source.template)
         self.environment = Environment(self.root.parameters)
         for each in source.environments:
-            if each not in self.files and each.endswith((*TEMPLATE_ENDINGS, ".env")) and len(each.split()) == 1:
+            looks_like_file_name = each.endswith((*TEMPLATE_ENDINGS, ".env")) and len(each.split()) == 1
+            if looks_like_file_name and each not in self.files:
                 raise TemplateError(f"the environment {brief(each)} was not sent; add it to the request's files")
             name = each if each in self.files else "environment"
-            self.environment.add(self._document(name, self.files.get(each, each)), self.files, self._meter)
+            text = self.files.get(each, each)
+            self.environment.add(self._document(name, text), self.files, self._meter)
         for name, value in source.parameters.items():
             if value is not None:
                 self.environment.parameters[name] = value
                 self.environment.origins.pop(("parameters", name), None)
 
     def _document(self, name: str, text: str) -> Document:
+        """Parse a file, and apply the patches that hide its known mistakes."""
         document = Document(name, text, self._meter)
         document.data = self._patches.applied(name, document.data)
         return document
 
     def _parse(self, name: str, text: str) -> Template:
+        """Parse a template, and add its harmless mistakes to the warnings."""
         template = parse_template(self._document(name, text), self._meter)
         for mistake in template.harmless:
             self.warn(mistake, "It has no effect.")
@@ -78,23 +89,30 @@ class Library(Generic[S]):
 
     @property
     def size_bytes(self) -> int:
-        """About the memory that it and its stacks take."""
+        """Return roughly how much memory the library and its stacks take."""
         return self._source_chars + self._meter.spent_bytes + self.work.used
 
     def parameters(
         self, template: Template, given: Values, locate: Callable[[str, BadProperty], TemplateError], total: Meter
     ) -> dict[str, Any]:
-        """The checked values: those given, else the environment's defaults, else the template's."""
-        found, meter = {}, Meter()
+        """Return the checked values of a template's parameters: those given, else the environment's defaults, else its own.
+
+        `locate` gives a mistake its file and line, and `total` is charged for the work. Raises TemplateError.
+        """
+        found = {}
+        meter = Meter()
         mistaken: Container[str] = self._patches.parameters
         for name in given:
             if name not in template.parameters and name not in mistaken:
                 problem = f"The Parameter ({brief(name)}) was not defined in template"
                 raise locate(name, unknown("parameter", name, template.parameters, problem=problem))
         for name, parameter in paced(template.parameters.items()):
-            choices = (given.get(name), self.environment.parameter_defaults.get(name), parameter.default)
-            value = next((each for each in choices if each is not None), None if self.need_values else UNKNOWN)
-            if name in mistaken:
+            value = given.get(name)
+            if value is None:
+                value = self.environment.parameter_defaults.get(name)
+            if value is None:
+                value = parameter.default
+            if name in mistaken or (value is None and not self.need_values):
                 value = UNKNOWN
             if value is None:
                 raise locate(name, BadName(f"The Parameter ({name}) was not provided. Give it a value or a default."))
@@ -106,18 +124,22 @@ class Library(Generic[S]):
         return found
 
     def file_key(self, reference: str, referrer: str) -> str:
-        """Raises BadProperty."""
-        if (key := find_file(reference, referrer, self.files)) is None:
+        """Return the key in `files` of a file that the file `referrer` refers to. Raises BadName if it was not sent."""
+        key = find_file(reference, referrer, self.files)
+        if key is None:
             advice = "the controller fetches no URL, so send" if "://" in reference else "send"
             raise BadName(f"the file {brief(reference)} is missing; {advice} it with the template")
         return key
 
     def read_file(self, reference: str, referrer: str) -> str:
-        """Raises BadProperty."""
+        """Return the text of a file that the file `referrer` refers to. Raises BadName if it was not sent."""
         return self.files[self.file_key(reference, referrer)]
 
     def template(self, reference: str, referrer: str) -> NestedSchema:
-        """What a type's name stands for, if it is none of `types`. Raises BadProperty and TemplateError."""
+        """Return the schema of the nested template that a resource's type names, if that is none of `types`.
+
+        Raises BadProperty for an unknown type or a missing file, and TemplateError.
+        """
         if not reference.endswith(TEMPLATE_ENDINGS) and not find_file(reference, referrer, self.files):
             advice = type_advice(reference, [*self.types, *self.environment.registry])
             raise BadName(f"unknown resource type {brief(reference)}; {advice}")

@@ -52,11 +52,13 @@ class Meter:
     """Counts what one task builds. Raises TooLarge."""
 
     def __init__(self, limit_bytes: int = VALUE_BYTES_MAX) -> None:
-        self.limit_bytes, self.spent_bytes = limit_bytes, 0
+        self.limit_bytes = limit_bytes
+        self.spent_bytes = 0
         self._paced_bytes = 0
         pace()
 
     def spend(self, size_bytes: int) -> None:
+        """Add to the count, and give way to other work now and then. Raises TooLarge beyond the limit."""
         self.spent_bytes += size_bytes
         if self.spent_bytes > self.limit_bytes:
             raise TooLarge(
@@ -73,7 +75,10 @@ class Meter:
         self.spent_bytes = self._paced_bytes = spent_bytes
 
     def weigh(self, value: object, depth: int = 0) -> None:
-        """Pay for a value. A shared part counts each time, because it is stored each time."""
+        """Add a value's size to the count.
+
+        A shared part counts each time, because it is stored each time. Raises TooLarge.
+        """
         if isinstance(value, str):
             self.spend(len(value))
         elif isinstance(value, dict | list):
@@ -81,13 +86,15 @@ class Meter:
                 raise TooLarge(TOO_DEEP)
             items = (*value, *value.values()) if isinstance(value, dict) else value
             self.spend(NODE_BYTES * len(items))
-            for item in paced(items) if len(items) > _PACE_BYTES // NODE_BYTES else items:
+            is_long = len(items) > _PACE_BYTES // NODE_BYTES
+            for item in paced(items) if is_long else items:
                 self.weigh(item, depth + 1)
 
 
 def check_copies(value: object, count: int) -> None:
-    """For a group, before it repeats its member's definition. Raises TooLarge."""
-    (meter := Meter()).weigh(value)
+    """Raise TooLarge if `count` copies of a value exceed a stack's limit. A group asks before it repeats its member."""
+    meter = Meter()
+    meter.weigh(value)
     if meter.spent_bytes * count > WORK_BYTES_MAX:
         raise TooLarge(TOO_MUCH)
 
@@ -106,7 +113,9 @@ class Total:
     """A sum over a tree of stacks. A step that is repeated replaces its earlier share."""
 
     def __init__(self, limit: int, refusal: str) -> None:
-        self._limit, self._left, self._refusal = limit, limit, refusal
+        self._limit = limit
+        self._left = limit
+        self._refusal = refusal
         self._shares: dict[tuple[str, ...], int] = {}
 
     @property
@@ -114,7 +123,7 @@ class Total:
         return self._limit - self._left
 
     def set(self, key: tuple[str, ...], share: int) -> None:
-        """A key begins with the path of its stack. Raises TooLarge."""
+        """Set or replace the share of a key, which begins with the path of its stack. Raises TooLarge beyond the limit."""
         growth = share - self._shares.get(key, 0)
         self._left -= growth  # without a call in between, so that no other thread can interfere
         self._shares[key] = share

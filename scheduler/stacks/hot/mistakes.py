@@ -30,7 +30,10 @@ _THERE_MAY_BE_MORE: Final = "there may be more mistakes; correct these, and try 
 def checked(
     source: StackSource, types: Mapping[str, S], identity: Identity | None = None, *, need_values: bool = True
 ) -> tuple[Scope[S], list[Lookup]]:
-    """Bind and validate a source. Raises TemplateError, whose message has a line for each mistake."""
+    """Bind and validate a source. Return its top stack, and the names that must still be looked up in the cloud.
+
+    Raises TemplateError, whose message has a line for each mistake.
+    """
     patches = Patches()
     found: list[TemplateError] = []
     spent_bytes = 0
@@ -66,7 +69,8 @@ def _together(found: list[TemplateError], *, is_complete: bool) -> TemplateError
             break
         lines.append(str(each))
     if len(lines) < len(found):
-        lines.append(f"and {'' if is_complete else 'at least '}{len(found) - len(lines)} more")
+        left_count = len(found) - len(lines)
+        lines.append(f"and {left_count} more" if is_complete else f"and at least {left_count} more")
     elif not is_complete:
         lines.append(_THERE_MAY_BE_MORE)
     return TemplateError("\n".join(lines))

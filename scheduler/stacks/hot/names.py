@@ -34,12 +34,14 @@ def names_in(schema: Schema, properties: Values) -> Iterator[tuple[str, str, Pat
 
 
 def references(field: Property, value: Any, path: Path) -> Iterator[tuple[str, str, Path]]:
-    """Do what `names_in` does, for one value."""
+    """Yield the constraint, the name or id, and the path of each reference to the cloud within one property's value."""
     if isinstance(value, str) and value and field.refers_to:
         yield field.refers_to, value, path
-    elif isinstance(value, list) and (items := field if field.refers_to else field.items):
-        for index, each in enumerate(paced(value)):
-            yield from references(items, each, (*path, index))
+    elif isinstance(value, list):
+        items = field if field.refers_to else field.items
+        if items:
+            for index, each in enumerate(paced(value)):
+                yield from references(items, each, (*path, index))
     elif isinstance(value, dict) and field.fields:
         for key, each in value.items():
             if each and isinstance(each, str | list | dict) and key in field.fields:
@@ -51,6 +53,7 @@ def with_values(properties: Values, new: Mapping[Path, object]) -> Values:
     around = {path[:length] for path in new for length in range(len(path))}
 
     def changed(value: Any, at: Path) -> Any:
+        """Return the value at `at`, with the new values inside it."""
         if at not in around:
             return new.get(at, value)
         if isinstance(value, list):

@@ -41,6 +41,8 @@ class Compute(Protocol):
 
 
 class _Brief:
+    """The pacer of work in the event loop. A call raises Overrun once the work has proved expensive."""
+
     def __init__(self) -> None:
         self._left_bytes = BRIEF_BYTES
         self._end_s = time.monotonic() + BRIEF_S
@@ -56,6 +58,8 @@ class _Brief:
 
 
 class _Resting:
+    """The pacer of work in a thread. A call rests after each slice, and raises Overrun beyond `CPU_S_MAX`."""
+
     def __init__(self, rest: Callable[[float], None]) -> None:
         self._rest = rest
         self._rest_at_s = time.monotonic() + SLICE_S
@@ -81,7 +85,10 @@ _current: Final = _Current()
 
 
 def pace(size_bytes: int = 0) -> None:
-    """Give way if it is time. `size_bytes` announces work that can't be interrupted, in the meter's measure."""
+    """Let the current pacer pause or stop this work if it is time. It may raise Overrun.
+
+    `size_bytes` announces work that can't be interrupted, in the meter's measure.
+    """
     if pacer := _current.pacer:
         pacer(size_bytes)
 
@@ -107,6 +114,7 @@ def with_rests(work: Callable[[], T], rest: Callable[[float], None]) -> T:
 
 
 def _run(work: Callable[[], T], pacer: Callable[[int], None]) -> T:
+    """Run work with `pacer` as what `pace` calls in this thread."""
     _current.pacer = pacer
     try:
         return work()

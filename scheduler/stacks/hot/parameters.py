@@ -20,7 +20,7 @@ _KEYS: Final = ("type", "label", "description", "default", "hidden", "constraint
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """`default` is as written, and None if there is none."""
+    """The declaration of a parameter. `default` is as written, and None if there is none."""
 
     name: str
     type: str
@@ -33,7 +33,7 @@ class Parameter:
     constraints: list[Constraint]
 
     def convert(self, value: Any, meter: Meter) -> Any:
-        """Raises BadProperty."""
+        """Convert a value to the parameter's type, without checking the constraints. Raises BadProperty."""
         meter.weigh([value])
         if isinstance(value, Unknown):
             return value if self.type == "string" else Unknown(value.resource)
@@ -47,10 +47,12 @@ class Parameter:
             raise BadProperty(f'expected JSON such as {{"key": "value"}} ({error.msg})') from None
 
     def check(self, given: Any, meter: Meter) -> Any:
-        """The converted value. Raises BadProperty."""
+        """Convert a value to the parameter's type, check its constraints, and return it. Raises BadProperty."""
         try:
             value = self.convert(given, meter)
-            for each in () if first_unknown(value) else self.constraints:
+            if first_unknown(value):
+                return value
+            for each in self.constraints:
                 if problem := each.problem(value, meter):
                     words = " ".join(each.description.split())[:300]
                     raise BadProperty(f"{problem} ({words})" if words else problem)
@@ -59,7 +61,7 @@ class Parameter:
         return value
 
     def as_text(self, value: Any) -> str:
-        """As the API shows it."""
+        """Return a value of this parameter as the text that the API shows. Empty if it is not known yet."""
         if first_unknown(value):
             return ""
         if self.type == "json":
@@ -68,6 +70,7 @@ class Parameter:
 
 
 def _to_list(value: Any, meter: Meter) -> list[Any]:
+    """Convert a list, or a text such as `a,b`, to the list of strings of a `comma_delimited_list`. Raises BadProperty."""
     if isinstance(value, list):
         return [first_unknown(each) or ("" if each is None else str(each)) for each in value]
     if isinstance(value, dict):
@@ -77,12 +80,13 @@ def _to_list(value: Any, meter: Meter) -> list[Any]:
 
 
 def parse_parameter(document: Document, name: str, body: object, meter: Meter) -> Parameter:
-    """Raises TemplateError."""
+    """Parse the declaration of one parameter. Raises TemplateError."""
     with document.locating("parameters", name):
         keys = as_map(body, keys=_KEYS)
         if "type" not in keys:
             raise BadProperty("a parameter needs a type; add `type: string`")
-        if (kind := str(keys["type"])) not in EMPTY:
+        kind = str(keys["type"])
+        if kind not in EMPTY:
             raise unknown("parameter type", kind, EMPTY, "type")
         constraints = []
         for index, entry in enumerate(as_list(keys.get("constraints"), "constraints")):

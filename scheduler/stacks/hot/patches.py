@@ -61,7 +61,7 @@ class Patches:
         return patch is not None
 
     def _for_key(self, path: Path, meant: str) -> tuple[Path, Change] | None:
-        """Give a wrong key the name that was meant, or drop it."""
+        """Return the patch that gives a wrong key the name that was meant, or drops it. None if that is not safe."""
         if len(path) == 2 and path[0] == "parameters":
             self.parameters.add(meant)
         if len(path) == 1 and not meant:
@@ -71,11 +71,15 @@ class Patches:
 
 
 def _place(error: TemplateError) -> Path:
+    """Return the path of a mistake. For a missing property, it is the path that the property would have."""
     return (*error.keys, error.cause.name) if isinstance(error.cause, MissingProperty) else error.keys
 
 
 def _for_value(path: Path) -> tuple[Path, Change] | None:
-    """Replace the smallest part that the rest of the template can do without."""
+    """Return the patch that hides a wrong value: a path, and the change there. None if nothing can hide it.
+
+    It replaces the smallest part that the rest of the template can do without.
+    """
     match path:
         case ("parameters", _, *_):
             return path[:2], lambda old: {"type": "json", "default": {}} if old is not None else None
@@ -99,7 +103,10 @@ def _for_value(path: Path) -> tuple[Path, Change] | None:
 
 
 def _renamed(key: str, meant: str, is_value: bool, old: Any) -> Any:
-    """A property's value is not kept, because the guess at its name may be wrong."""
+    """Return a copy of the map `old` in which `key` is called `meant`, or is dropped if that is empty.
+
+    With `is_value`, the key's value becomes `Unknown`, because the guess at a property's name may be wrong.
+    """
     if not isinstance(old, dict):
         return old
     if key not in old:  # a function has made it
@@ -126,4 +133,5 @@ def _changed(value: Any, path: Path, change: Change) -> Any:
 
 
 def _is_call(value: dict[str, Any]) -> bool:
+    """Whether a map is a call of a template function."""
     return len(value) == 1 and next(iter(value)) in FUNCTIONS

@@ -27,7 +27,7 @@ _Parts = list[tuple[Any, ...]]
 
 
 class Pattern:
-    """A Python regular expression. Raises BadProperty."""
+    """A Python regular expression that is matched without backtracking. Raises BadProperty if it can't be used."""
 
     def __init__(self, text: str, meter: Meter) -> None:
         if len(text) > PATTERN_LENGTH_MAX:
@@ -45,6 +45,7 @@ class Pattern:
         return _unpickled, (self._text,)
 
     def matches(self, text: str, meter: Meter) -> bool:
+        """Whether the pattern matches the whole text. Raises TooLarge if that takes too long."""
         try:
             return len(text) in _ends(self._parts, {0}, text, meter)
         except TooLarge:
@@ -56,38 +57,45 @@ class Pattern:
 
 
 def _unpickled(text: str) -> Pattern:
+    """Compile a pickled pattern again."""
     return Pattern(text, Meter(PARSED_BYTES_MAX))
 
 
 def _prepare(parsed: Any, flags: int, meter: Meter, depth: int) -> _Parts:
+    """Turn the parse tree of `re` into the parts that `_ends` matches. Raises ValueError for what is not supported."""
     if depth > DEPTH_MAX:
         raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
     parts: _Parts = []
     for code, value in paced(parsed):
         match str(code):
             case "SUBPATTERN":
-                parts += _prepare(value[3], (flags | value[1]) & ~value[2], meter, depth + 1)
+                _, added_flags, removed_flags, inner = value
+                parts += _prepare(inner, (flags | added_flags) & ~removed_flags, meter, depth + 1)
             case "BRANCH":
-                parts.append(("any", [_prepare(each, flags, meter, depth + 1) for each in value[1]]))
+                _, branches = value
+                parts.append(("any", [_prepare(each, flags, meter, depth + 1) for each in branches]))
             case "MAX_REPEAT" | "MIN_REPEAT":
-                parts.append(("repeat", _prepare(value[2], flags, meter, depth + 1), value[0], value[1]))
+                least, most, inner = value
+                parts.append(("repeat", _prepare(inner, flags, meter, depth + 1), least, most))
             case "ASSERT" | "ASSERT_NOT" as name:
-                back, widest = value[1].getwidth() if value[0] < 0 else (0, 0)
+                direction, inner = value
+                back, widest = inner.getwidth() if direction < 0 else (0, 0)
                 if back != widest:
                     raise ValueError("a lookbehind must have a fixed width")
-                parts.append(("look", _prepare(value[1], flags, meter, depth + 1), back, name == "ASSERT"))
+                parts.append(("look", _prepare(inner, flags, meter, depth + 1), back, name == "ASSERT"))
             case "LITERAL" | "NOT_LITERAL" | "ANY" | "IN" | "AT" | "FAILURE" as name:
                 if name == "IN":  # the compiler visits each character of a range
-                    meter.spend(
-                        sum(min(each[1] - each[0], 1 << 16) * 4 for kind, each in value if str(kind) == "RANGE")
-                    )
-                parts.append(("one", _compiler.compile(_parser.SubPattern(_parser.State(), [(code, value)]), flags)))
+                    ranges = [each for kind, each in value if str(kind) == "RANGE"]
+                    meter.spend(sum(min(last - first, 1 << 16) * 4 for first, last in ranges))
+                single = _parser.SubPattern(_parser.State(), [(code, value)])
+                parts.append(("one", _compiler.compile(single, flags)))
             case _:
                 raise ValueError("write it without backreferences, atomic groups and possessive repeats")
     return parts
 
 
 def _ends(parts: _Parts, starts: set[int], text: str, meter: Meter) -> set[int]:
+    """Return every position in the text at which a match of `parts` can end, if it begins at one of `starts`."""
     meter.spend(NODE_BYTES + len(starts))
     for part in parts:
         if not starts:
@@ -101,10 +109,12 @@ def _ends(parts: _Parts, starts: set[int], text: str, meter: Meter) -> set[int]:
             case "look", inner, back, wanted:
                 starts = {at for at in starts if bool(at >= back and _ends(inner, {at - back}, text, meter)) == wanted}
             case "repeat", inner, least, most:
-                count, reached = 0, set[int]()
+                count = 0
+                reached = set[int]()
                 while starts and count <= most:
                     if count >= least:
                         reached |= starts
-                    count, starts = count + 1, _ends(inner, starts, text, meter) - reached
+                    count = count + 1
+                    starts = _ends(inner, starts, text, meter) - reached
                 starts = reached
     return starts

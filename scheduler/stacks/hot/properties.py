@@ -12,40 +12,51 @@ from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.schema import BadProperty, Property, Unknown
 from scheduler.stacks.hot.versions import mistaken_call
 
-_TRUTH: Final = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True) | dict.fromkeys(
-    ("false", "f", "no", "n", "off", "0"), False
-)
+_TRUTH: Final = {
+    **dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True),
+    **dict.fromkeys(("false", "f", "no", "n", "off", "0"), False),
+}
 
 
 def mismatch(expected: str, value: object, *path: Any) -> BadProperty:
+    """Make the error for a value that is not of the `expected` kind. If it looks like a wrong call, the error says that."""
     return BadProperty(mistaken_call(value) or f"expected {expected}, but this is {described(value)}", *path)
 
 
 def to_string(value: object) -> str:
+    """Convert a string, number or boolean to a string. Raises BadProperty for anything else."""
     if not isinstance(value, str | int | float):
         raise mismatch("a string", value)
     return str(value)
 
 
 def to_number(value: object) -> float:
+    """Convert a number or its text to a finite number. Digits alone give an int. Raises BadProperty."""
     if isinstance(value, str | int | float) and not isinstance(value, bool):
         with suppress(ValueError, OverflowError):
-            if not math.isfinite(number := float(value)) or abs(number) >= 1 << 63:
-                raise OverflowError
-            return int(value) if str(value).strip().lstrip("+-").isdigit() else number
-    raise mismatch("a number of at most 18 digits" if type(value) in (int, float) else "a number", value)
+            number = float(value)
+            if math.isfinite(number) and abs(number) < 1 << 63:
+                is_whole = str(value).strip().lstrip("+-").isdigit()
+                return int(value) if is_whole else number
+    expected = "a number of at most 18 digits" if type(value) in (int, float) else "a number"
+    raise mismatch(expected, value)
 
 
 def to_integer(value: object) -> int:
-    if (number := to_number(value)) % 1:
+    """Convert a whole number or its text to an int. Raises BadProperty."""
+    number = to_number(value)
+    if number % 1:
         raise BadProperty("expected a whole number")
     return int(number)
 
 
 def to_boolean(value: object) -> bool:
-    if not isinstance(value, str | int) or (truth := _TRUTH.get(str(value).strip().lower())) is None:
-        raise mismatch("true or false", value)
-    return truth
+    """Convert a boolean, 0, 1 or a word such as `yes` to a boolean. Raises BadProperty."""
+    if isinstance(value, str | int):
+        word = str(value).strip().lower()
+        if word in _TRUTH:
+            return _TRUTH[word]
+    raise mismatch("true or false", value)
 
 
 SCALARS: Final[dict[str, Callable[[object], Any]]] = {
@@ -57,32 +68,46 @@ SCALARS: Final[dict[str, Callable[[object], Any]]] = {
 
 
 def outside(size: float, minimum: float | None, maximum: float | None) -> str:
-    """The range in words, if `size` is not in it."""
+    """Return the range in words, such as `at least 1`, if `size` is outside it. Else return an empty string."""
     if (minimum is None or size >= minimum) and (maximum is None or size <= maximum):
         return ""
-    if minimum is None or maximum is None:
-        return f"at most {maximum}" if minimum is None else f"at least {minimum}"
+    if minimum is None:
+        return f"at most {maximum}"
+    if maximum is None:
+        return f"at least {minimum}"
     return f"between {minimum} and {maximum}"
 
 
 def current_name(fields: Mapping[str, Property], name: str) -> str:
-    return name if name in fields else next((key for key, each in fields.items() if name in each.old_names), name)
+    """Return the name of the field that has `name` as an old name. Any other name is returned as it is."""
+    if name in fields:
+        return name
+    for key, field in fields.items():
+        if name in field.old_names:
+            return key
+    return name
 
 
 def check_fields(
     fields: Mapping[str, Property] | None, given: object, path: Path, *, require: bool = True
 ) -> dict[str, Any]:
-    """A map with every field. Raises BadProperty."""
+    """Check a map against its fields, and return it with converted values. Raises BadProperty.
+
+    The result has every field, with its default or None if it is unset. `fields` of None takes any map. Without
+    `require`, a required field may be missing.
+    """
     if isinstance(given, Unknown):
         return dict.fromkeys(fields or (), Unknown(given.resource))
-    given = {} if given is None else given
+    if given is None:
+        given = {}
     if not isinstance(given, dict):
         raise mismatch("a map (`key: value`)", given, *path)
     if fields is None:
         return given
     found = dict.fromkeys(fields)
     for key, value in given.items():
-        if (name := current_name(fields, key)) not in fields:
+        name = current_name(fields, key)
+        if name not in fields:
             error = unknown("property", key, fields, *path, key)
             mistake = not error.meant and mistaken_call(given)
             raise BadProperty(mistake, *path, key) if mistake else error
@@ -106,6 +131,10 @@ def check_fields(
 
 
 def _check(field: Property, value: Any, path: Path) -> Any:
+    """Check one value against its property's type, allowed values and bounds, and return it converted.
+
+    Raises BadProperty.
+    """
     if isinstance(value, Unknown) or field.type == "any":
         return value
     if field.type == "map":
@@ -123,11 +152,15 @@ def _check(field: Property, value: Any, path: Path) -> Any:
         except BadProperty as error:
             raise BadProperty(str(error), *path) from None
     if field.allowed:
-        for each in value if isinstance(value, list) else [value]:
+        items = value if isinstance(value, list) else [value]
+        for each in items:
             if each not in field.allowed and not isinstance(each, Unknown):
-                raise BadProperty(f"this value is not allowed; write {' or '.join(map(str, field.allowed))}", *path)
+                choices = " or ".join(map(str, field.allowed))
+                raise BadProperty(f"this value is not allowed; write {choices}", *path)
     if field.minimum is not None or field.maximum is not None:
         is_number = isinstance(value, int | float)
-        if bounds := outside(value if is_number else len(value), field.minimum, field.maximum):
-            raise BadProperty(f"the {'value' if is_number else 'length'} must be {bounds}", *path)
+        size = value if is_number else len(value)
+        if bounds := outside(size, field.minimum, field.maximum):
+            what = "value" if is_number else "length"
+            raise BadProperty(f"the {what} must be {bounds}", *path)
     return value

@@ -83,7 +83,10 @@ class _Span(NamedTuple):
 
 
 class _File(Reader):
-    """A file whose `data` has a `_Bare` for each such value. One that can't be read has no data: binding reports it."""
+    """A file that is read to find its values without quotes. Its `data` has a `_Bare` for each of them.
+
+    A file that can't be read has no data: binding reports it.
+    """
 
     def __init__(self, name: str, text: str, meter: Meter) -> None:
         self.name = name
@@ -100,6 +103,7 @@ class _File(Reader):
             self.data = _map(self._read(text[self._offset :], meter))
 
     def _read(self, text: str, meter: Meter) -> Any:
+        """Return the value of the text, as JSON if it is that, else as YAML."""
         if text.lstrip().startswith("{"):
             with suppress(json.JSONDecodeError):
                 return self._read_json(text, meter)
@@ -108,7 +112,10 @@ class _File(Reader):
         return self.document()
 
     def _read_json(self, text: str, meter: Meter) -> Any:
-        """JSON has no words without quotes, but `1.10` is a number there too."""
+        """Parse JSON, and note the places of its fractions and of the templates in its strings.
+
+        JSON has no words without quotes, but `1.10` is a number there too.
+        """
         numbers = (each for each in paced(_JSON_TOKEN.finditer(text)) if each[1])
         fractions = (each for each in numbers if not each[1].lstrip("-").isdigit())
 
@@ -124,6 +131,7 @@ class _File(Reader):
         return data
 
     def string(self, event: Any) -> Any:
+        """Return the value of a key or quoted scalar. Note its place if it is a template under the key `template`."""
         follows_key = self._last_string == "template"
         self._last_string = event.value
         is_block = event.style == "|"
@@ -146,10 +154,12 @@ class _File(Reader):
         return self._embedded[template]
 
     def scalar(self, event: Any) -> Any:
+        """Return the value of a scalar without quotes, or a `_Bare` if that value would lose its spelling."""
         value = plain_value(event.value)
         return value if event.tag else self._noted(event.value, value, event.end_mark.index)
 
     def alias(self, event: Any, value: Any) -> Any:
+        """Return the value of an alias. An alias of a `_Bare` gets one of its own, because only one of them may be text."""
         if not isinstance(value, _Bare):
             return value
         repeated = _Bare(value.text, self._offset + event.start_mark.index, self._offset + event.end_mark.index)
@@ -157,10 +167,11 @@ class _File(Reader):
         return repeated
 
     def is_repeat(self, first: Any, second: Any) -> bool:
-        """Leave keys that appear twice to binding, which compares the real values."""
+        """Accept every key that appears twice. They are left to binding, which compares the real values."""
         return True
 
     def _noted(self, written: str, value: Any, end: int) -> Any:
+        """Return `value` if it turns back into the text `written`. Else record and return a `_Bare` that ends at `end`."""
         end += self._offset
         if value is None or str(value) == written or not self.text.endswith(written, 0, end):
             return value
@@ -175,7 +186,9 @@ class _File(Reader):
         edits = [(each.start, each.end, f'"{each.text}"' if each.is_text else each.text) for each in edited]
         for old, inner in paced(self._embedded.items()):
             new = inner.with_quotes()
-            for span in self._spans.get(old, ()) if new != old else ():
+            if new == old:
+                continue
+            for span in self._spans.get(old, ()):
                 written = self.text[span.start : span.end]
                 rewritten = _edited_block(written, old, new) if span.is_literal_block else _as_string(written, new)
                 edits.append((span.start, span.end, rewritten))
@@ -189,7 +202,7 @@ class _File(Reader):
 
 
 def _edited_block(written: str, old: str, new: str) -> str:
-    """Change the value of a literal block from `old` to `new`, which has as many lines."""
+    """Return the source of a literal block with its value changed from `old` to `new`, which has as many lines."""
     position = written.find("\n") + 1
     pieces = [written[:position]]
     for old_line, new_line in paced(zip(old.split("\n"), new.split("\n"), strict=True)):
@@ -235,7 +248,8 @@ def _differences_from_heat(search: _Search, stored: Collection[str]) -> Iterator
     """Warn if `true` is kept in a source that seems to expect the `True` that Heat makes of it."""
     for file in (search.root, *search.files.values(), *search.environments):
         kept = (each for each in file.bare if each.is_text and each.text in ("true", "false"))
-        if file.name in stored or (first := next(kept, None)) is None:
+        first = next(kept, None)
+        if file.name in stored or first is None:
             continue
         texts = paced((search.root.text, *search.source.files.values()))
         if any(map(_COMPARES_AS_HEAT.search, texts)):
@@ -251,7 +265,9 @@ def respellings(old: Values, new: Values) -> list[str]:
     """Warn of the parameters whose value an update changes only because its spelling now counts. No value is shown."""
     found = []
     for name, value in paced(new.items()):
-        was, now = (each if isinstance(each, list) else [each] for each in (old.get(name), value))
+        before = old.get(name)
+        was = before if isinstance(before, list) else [before]
+        now = value if isinstance(value, list) else [value]
         if was != now and was == [_as_yaml_reads(each) for each in paced(now)]:
             found.append(
                 f"the parameter {brief(name)} changes: it was read as a number or a boolean, and now keeps its spelling. "
@@ -261,6 +277,7 @@ def respellings(old: Values, new: Values) -> list[str]:
 
 
 def _as_yaml_reads(value: object) -> object:
+    """Return the text that a string becomes if YAML reads it without quotes, such as `1.1` for `1.10`."""
     return str(plain_value(value)) if isinstance(value, str) else value
 
 
@@ -281,6 +298,7 @@ class _Search:
         ]
 
     def run(self) -> None:
+        """Mark the values that are meant as text, in the templates and in the environments."""
         own = self._template(self.root, self._registry(), 0)
         for environment in self.environments:
             self._fields(own, environment.data.get("parameters"))
@@ -288,11 +306,13 @@ class _Search:
                 self._fields(declared, environment.data.get("parameter_defaults"))
 
     def _file(self, key: str) -> _File:
+        """Return a file of the source, which is read only once."""
         if key not in self.files:
             self.files[key] = _File(key, self.source.files[key], self._parsing)
         return self.files[key]
 
     def _registry(self) -> Registry:
+        """Merge the resource registries of the environments, and return the top stack's."""
         merged: dict[str, Any] = {"resources": {}}
         for environment in self.environments:
             base = registry_base(environment.name, environment.data)
@@ -310,16 +330,19 @@ class _Search:
             return self._declared[file]
         self._declared[file] = declared = {}
         for name, body in paced(_map(file.data.get("parameters")).items()):
-            declared[name] = _PARAMETERS.get(str(_map(body).get("type")), _NO_TEXT)
-            self._mark(declared[name], _map(body).get("default"))
-            for constraint in _list(_map(body).get("constraints")) if declared[name].type != "any" else ():
-                self._mark(_TEXTS, _map(constraint).get("allowed_values"))
+            parameter = _map(body)
+            declared[name] = _PARAMETERS.get(str(parameter.get("type")), _NO_TEXT)
+            self._mark(declared[name], parameter.get("default"))
+            if declared[name].type != "any":
+                for constraint in _list(parameter.get("constraints")):
+                    self._mark(_TEXTS, _map(constraint).get("allowed_values"))
         for name, body in paced(_map(file.data.get("resources")).items()):
             self._resource(file, registry, name, _map(body), depth)
         self._arguments([file.data.get("resources"), file.data.get("outputs")])
         return declared
 
     def _resource(self, file: _File, registry: Registry, name: str, body: Values, depth: int) -> None:
+        """Mark the properties of a resource that its type declares as text. Follow nested templates and groups' members."""
         written = _map(body.get("properties"))
         if not isinstance(body.get("type"), str) or depth > NESTING_MAX:
             return
@@ -332,7 +355,8 @@ class _Search:
             template = written.get("template")
             written = _map(written.get("parameters"))
             if inner := file.embedded(template, self._parsing):
-                self._fields(self._template(inner, registry.below(name, "", self._work), depth + 1), written)
+                below = registry.below(name, "", self._work)
+                self._fields(self._template(inner, below, depth + 1), written)
                 return
             reference = str(_map(template).get("get_file"))
             mapped_by = ""
@@ -342,21 +366,25 @@ class _Search:
                 member = _map(written.get(schema.member_property))
                 self._resource(file, registry.below(name, "", self._work), "0", member, depth + 1)
             return
-        if key := find_file(reference, "" if mapped_by else file.name, self.source.files):
+        referrer = "" if mapped_by else file.name
+        if key := find_file(reference, referrer, self.source.files):
             below = registry.below(name, mapped_by, self._work)
             self._fields(self._template(self._file(key), below, depth + 1), written)
 
     def _fields(self, fields: Mapping[str, Property], written: object) -> None:
+        """Mark the values of a map that its fields declare as text."""
         self._mark(Property("map", fields=fields), written)
 
     def _mark(self, declared: Property, node: object) -> None:
+        """Mark the bare values within a node that its property declares as text, also in the branches of `if`."""
         self._work.spend(NODE_BYTES)
         if isinstance(node, _Bare):
             # A single value stands for a list of one in a parameter.
             node.is_text |= (declared.items or declared).type == "string"
         elif isinstance(node, list):
-            for each in node if declared.items else ():
-                self._mark(declared.items or declared, each)
+            if declared.items:
+                for each in node:
+                    self._mark(declared.items, each)
         elif isinstance(node, dict) and list(node) == ["if"]:
             for each in _list(node["if"])[1:]:
                 self._mark(declared, each)
@@ -374,14 +402,20 @@ class _Search:
         if not isinstance(node, dict | list):
             return
         pace()
-        call, arguments = next(iter(node.items())) if isinstance(node, dict) and len(node) == 1 else ("", None)
+        call = ""
+        arguments = None
+        if isinstance(node, dict) and len(node) == 1:
+            ((call, arguments),) = node.items()
         inserted: list[Any] = []
         if call.startswith("str_replace"):
             inserted = list(_map(_map(arguments).get("params")).values())
         elif call == "list_join":
-            inserted = [item for each in _list(arguments)[1:] for item in _list(each)]
+            for each in _list(arguments)[1:]:
+                inserted += _list(each)
         elif call == "repeat":
-            inserted = [item for each in _map(_map(arguments).get("for_each")).values() for item in _list(each)]
+            loops = _map(_map(arguments).get("for_each"))
+            for each in loops.values():
+                inserted += _list(each)
         for each in inserted:
             if isinstance(each, _Bare) and each.text not in ("true", "false"):
                 each.is_text = True
@@ -390,8 +424,10 @@ class _Search:
 
 
 def _map(value: object) -> dict[str, Any]:
+    """Return the value if it is a map, else an empty one."""
     return value if isinstance(value, dict) else {}
 
 
 def _list(value: object) -> list[Any]:
+    """Return the value if it is a list, else an empty one."""
     return value if isinstance(value, list) else []

@@ -15,7 +15,10 @@ TEMPLATE_ENDINGS: Final = (".yaml", ".yml", ".template", ".json", ".hot")
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """`key` is the file's name in `StackSource.files`. A URL stays as it is written."""
+    """A place where a document refers to a file.
+
+    `key` is the file's name in `StackSource.files`. A URL stays as it is written.
+    """
 
     key: str
     is_template: bool
@@ -24,12 +27,13 @@ class Reference:
 
     @property
     def where(self) -> str:
+        """Return the place as `FILE:LINE`, or as `FILE` if the line is not known."""
         line = self.document.line(self.path)
         return f"{self.document.name}:{line}" if line else self.document.name
 
 
 def file_key(reference: str, referrer: str) -> str:
-    """The name of a file, given the name of the file that refers to it."""
+    """Return the name of a file: `reference`, resolved against the folder of the file `referrer`. A URL stays as it is."""
     if "://" in reference:
         return reference
     scheme, separator, path = referrer.rpartition("://")
@@ -37,23 +41,31 @@ def file_key(reference: str, referrer: str) -> str:
 
 
 def find_file(reference: str, referrer: str, files: Container[str]) -> str | None:
-    """A file beside the referrer comes first, because two folders may each have one of that name."""
+    """Return the key in `files` of a file that the file `referrer` refers to, or None.
+
+    A file beside the referrer comes first, because two folders may each have one of that name.
+    """
     keys = (file_key(reference, referrer), reference, posixpath.normpath(reference))
     return next((key for key in keys if key in files), None)
 
 
 def template_files(text: str, name: str) -> list[Reference]:
-    """Raises TemplateError."""
+    """Return the files that a template refers to, by `get_file` or as a resource's type. Raises TemplateError."""
     document = Document(name, text)
-    return [
-        Reference(file_key(value, name), path[-1] != "get_file" or _is_inline(document.data, path), document, path)
-        for path, value in _strings(document.data, ())
-        if path[-1] == "get_file" or (_is_type(path) and value.endswith(TEMPLATE_ENDINGS))
-    ]
+    found = []
+    for path, value in _strings(document.data, ()):
+        if path[-1] == "get_file":
+            is_template = _is_inline(document.data, path)
+        elif _is_type(path) and value.endswith(TEMPLATE_ENDINGS):
+            is_template = True
+        else:
+            continue
+        found.append(Reference(file_key(value, name), is_template, document, path))
+    return found
 
 
 def environment_files(text: str, name: str) -> list[Reference]:
-    """Raises TemplateError."""
+    """Return the templates that an environment's resource registry refers to. Raises TemplateError."""
     document = Document(name, text)
     return [
         Reference(file_key(value, registry_base(name, document.data)), True, document, path)
@@ -63,14 +75,14 @@ def environment_files(text: str, name: str) -> list[Reference]:
 
 
 def registry_base(name: str, environment: dict[str, Any]) -> str:
-    """Return the referrer of the files in the registry of the environment of that name."""
+    """Return the name against which the files in an environment's registry are resolved: its `base_url`, else its own."""
     registry = environment.get("resource_registry")
     base = registry.get("base_url") if isinstance(registry, dict) else None
     return f"{file_key(base, name)}/" if isinstance(base, str) else name
 
 
 def _is_type(path: Path) -> bool:
-    """Whether a resource, a group or a chain names a type there."""
+    """Whether a path in a template is one where a resource, a group or a chain names a type."""
     return bool(path[0] == "resources" and (path[-1] == "type" or path[2:-1] == ("properties", "resources")))
 
 
@@ -84,6 +96,7 @@ def _is_inline(data: Any, path: Path) -> bool:
 
 
 def _strings(value: Any, path: Path) -> Iterator[tuple[Path, str]]:
+    """Yield the path and the text of every string within a value. Keys don't count."""
     if isinstance(value, str):
         yield path, value
     elif isinstance(value, dict | list):

@@ -17,7 +17,10 @@ _SUFFIXES: Final = {"length": "Length", "range": "Value", "modulo": ""}
 
 
 def validation_report(source: StackSource, types: Mapping[str, Schema], show_nested: bool = False) -> dict[str, Any]:
-    """Parameters need no values. Raises TemplateError."""
+    """Validate a source, and describe its parameters and environment as Heat's `/validate` does.
+
+    Parameters need no values. Raises TemplateError.
+    """
     scope, _ = checked(with_quotes(source, types).source, types, need_values=False)
     environment = scope.environment.as_dict()
     for each in scope.resources.values():
@@ -27,23 +30,27 @@ def validation_report(source: StackSource, types: Mapping[str, Schema], show_nes
 
 
 def _stack(scope: Scope[Schema], show_nested: bool) -> dict[str, Any]:
-    template, defaults = scope.template, scope.environment.parameter_defaults
+    """Return the report of one stack: its description and parameters, and with `show_nested` those of its nested stacks."""
+    template = scope.template
+    defaults = scope.environment.parameter_defaults
     parameters = {
         name: _parameter(each, defaults.get(name, each.default), scope.given.get(name))
         for name, each in template.parameters.items()
     }
-    nested = {
-        name: _stack(sample[0], show_nested) | {"Type": each.type_name}
-        for name, each in scope.resources.items()
-        if show_nested and (sample := scope.sample(name))
-    }
-    optional = {"ParameterGroups": template.data.get("parameter_groups"), "NestedParameters": nested}
-    return {"Description": template.description, "Parameters": parameters} | {
-        key: each for key, each in optional.items() if each
-    }
+    report: dict[str, Any] = {"Description": template.description, "Parameters": parameters}
+    if groups := template.data.get("parameter_groups"):
+        report["ParameterGroups"] = groups
+    if show_nested:
+        for name, each in scope.resources.items():
+            if sample := scope.sample(name):
+                nested = _stack(sample[0], show_nested) | {"Type": each.type_name}
+                report.setdefault("NestedParameters", {})[name] = nested
+    return report
 
 
 def _parameter(parameter: Parameter, default: Any, value: Any) -> dict[str, Any]:
+    """Describe a parameter and its constraints with Heat's keys. What is unset is left out."""
+    descriptions = [each.description for each in parameter.constraints if each.description]
     found = {
         "Type": _camel_case(parameter.type),
         "Description": parameter.description,
@@ -52,7 +59,7 @@ def _parameter(parameter: Parameter, default: Any, value: Any) -> dict[str, Any]
         "Default": default,
         "Value": None if first_unknown(value) else value,
         "Tags": parameter.tags or None,
-        "ConstraintDescription": " ".join(filter(None, (each.description for each in parameter.constraints))) or None,
+        "ConstraintDescription": " ".join(descriptions) or None,
     }
     for each in parameter.constraints:
         if each.kind in _SUFFIXES:

@@ -33,12 +33,15 @@ class Draft:
 
 
 def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Evaluation, *, is_lax: bool) -> Evaluated:
-    """`is_lax` ignores the properties that a nested template does not declare."""
-    schema, at = definition.schema, ("resources", definition.name)
-    given, metadata, policy = (
-        evaluation.value(body[key], (*at, key)) or None if key in body else None
-        for key in ("properties", "metadata", "update_policy")
-    )
+    """Evaluate a resource's properties, metadata and update policy, and check them against its type.
+
+    `is_lax` ignores the properties that a nested template does not declare.
+    """
+    schema = definition.schema
+    at = ("resources", definition.name)
+    given = _section(body, (*at, "properties"), evaluation)
+    metadata = _section(body, (*at, "metadata"), evaluation)
+    policy = _section(body, (*at, "update_policy"), evaluation)
     policy_fields = schema.update_policy if definition.type and schema.properties is not None else None
     if isinstance(schema, NestedSchema) and isinstance(given, dict):
         given = schema.with_empty_values(given, is_lax=is_lax)
@@ -69,11 +72,24 @@ def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Eva
     )
 
 
+def _section(body: Values, at: Path, evaluation: Evaluation) -> Any:
+    """Evaluate the section of a resource that `at` ends in. None if it is missing or empty."""
+    key = at[-1]
+    if key not in body:
+        return None
+    return evaluation.value(body[key], at) or None
+
+
 def draft_resource(definition: Definition[Any], body: Values, evaluation: Evaluation, *, is_lax: bool) -> Draft:
-    """Also sets the definition's deletion policy and external id."""
-    at, policies = ("resources", definition.name), definition.schema.deletion_policies
+    """Evaluate a resource before any exists, and set its definition's deletion policy and external id.
+
+    If the resource's condition may be false, most mistakes only make the draft unusable.
+    """
+    at = ("resources", definition.name)
+    policies = definition.schema.deletion_policies
     try:
-        if isinstance(policy := _setting(body, (*at, "deletion_policy"), evaluation), str):
+        policy = _setting(body, (*at, "deletion_policy"), evaluation)
+        if isinstance(policy, str):
             if policy.title() not in policies:
                 problem = f"{definition.type_name} takes the deletion_policy {' or '.join(policies)}"
                 raise BadProperty(problem, *at, "deletion_policy")
@@ -93,6 +109,7 @@ def draft_resource(definition: Definition[Any], body: Values, evaluation: Evalua
 
 
 def _setting(body: Values, at: Path, evaluation: Evaluation) -> str | Unknown | None:
+    """Evaluate a resource's `deletion_policy` or `external_id`, which can't come from a resource. None if it is unset."""
     if at[-1] not in body:
         return None
     value = evaluation.value(body[at[-1]], at)
@@ -102,20 +119,28 @@ def _setting(body: Values, at: Path, evaluation: Evaluation) -> str | Unknown | 
 
 
 def sample_members(schema: Schema, values: Evaluated) -> tuple[Mapping[str, Member], int]:
-    """Members that stand for all of a group's, and how many times. An empty group's definition is checked too."""
+    """Return members that stand for all of a group's, and how many times the group repeats them.
+
+    An empty group gives the member that it would have, and 0, so that its definition is checked too.
+    """
     members = schema.members(values.properties, {}, values.update_policy) or {}
     if not schema.member_property:
         return members, int(bool(members))
-    for name, member in members.items():
-        return {name: member}, len(members)
+    if members:
+        first = next(iter(members))
+        return {first: members[first]}, len(members)
     body = _without(values.properties.get("index_var"), values.properties[schema.member_property])
     if not isinstance(body, dict) or not isinstance(body.get("type"), str):
         return {}, 0
-    return {"0": Member(body["type"], body.get("properties") or {}, body.get("metadata") or {})}, 0
+    member = Member(body["type"], body.get("properties") or {}, body.get("metadata") or {})
+    return {"0": member}, 0
 
 
 def member_attribute(group: Schema, path: Path) -> Path | None:
-    """What a group passes on to its members, after `resource.NAME` or `outputs`. None if it asks for no attribute."""
+    """Return the attribute path that a group's `get_attr` asks of its members, as after `resource.NAME` or `outputs`.
+
+    An empty path asks for all attributes. None if it asks for no attribute.
+    """
     if not path or path[0] == "show":
         return ()
     if path[0].startswith("resource."):
@@ -126,27 +151,33 @@ def member_attribute(group: Schema, path: Path) -> Path | None:
 
 
 def _without(placeholder: object, value: Any) -> Any:
+    """Return a copy of a value in which each string that contains the placeholder is `Unknown`."""
     if isinstance(value, dict):
         return {key: _without(placeholder, each) for key, each in value.items()}
     if isinstance(value, list):
         return [_without(placeholder, each) for each in value]
-    return UNKNOWN if isinstance(value, str) and isinstance(placeholder, str) and placeholder in value else value
+    has_placeholder = isinstance(value, str) and isinstance(placeholder, str) and placeholder in value
+    return UNKNOWN if has_placeholder else value
 
 
 def dependencies(
     template: Template, definitions: Mapping[str, Definition[Any]], drafts: Mapping[str, Draft], path: str, meter: Meter
 ) -> dict[str, frozenset[str]]:
-    """By resource, in an order in which they can be created. `path` is that of their stack."""
+    """Return what each resource depends on, in an order in which they can be created. `path` is that of their stack.
+
+    Dependencies come from `depends_on`, from functions, from the names of other resources, and from `Schema.waits_for`.
+    """
     own = {name: each for name, each in drafts.items() if each.is_usable and definitions[name].external_id is None}
     providers: dict[Hashable, list[str]] = {}
     links = _links_by_name(definitions, own)
     linked: dict[str, Values] = {}
     for name, draft in own.items():
-        as_references = {at: Unknown(path + other, True) for at, other in links.get(name, {}).items()}
+        as_references = {at: Unknown(path + other, is_reference=True) for at, other in links.get(name, {}).items()}
         linked[name] = with_values(draft.values.properties, as_references)
         for key in definitions[name].schema.provides(linked[name]):
             providers.setdefault(key, []).append(name)
-    required, optional = {}, {}
+    required = {}
+    optional = {}
     for name, draft in drafts.items():
         reads = [read for read in draft.reads if read.resource]
         named = {each for each in _depends_on(template, name, meter) if each in definitions}
@@ -154,9 +185,11 @@ def dependencies(
         required[name] = certain if definitions[name].is_certain else set()
         optional[name] = named | {read.resource for read in reads}
         optional[name].update(links.get(name, {}).values())
-        for key in definitions[name].schema.waits_for(linked[name]) if name in own else ():
-            meter.spend(len(providers.get(key, ())) * 32)
-            optional[name].update(providers.get(key, ()))
+        if name in own:
+            for key in definitions[name].schema.waits_for(linked[name]):
+                others = providers.get(key, ())
+                meter.spend(len(others) * 32)
+                optional[name].update(others)
     order = ordered(required, optional, meter)
     for names in order.values():
         meter.spend(len(names) * _DEPENDENCY_BYTES + sum(map(len, names)))
@@ -166,7 +199,10 @@ def dependencies(
 def _links_by_name(
     definitions: Mapping[str, Definition[Any]], drafts: Mapping[str, Draft]
 ) -> dict[str, dict[Path, str]]:
-    """Find, by resource and place, the other resource whose property `name` is written there."""
+    """Find the properties that refer to another resource of the stack by the value of its property `name`.
+
+    Returns, by resource and path, the resource that is referred to.
+    """
     named: dict[tuple[str, str], str] = {}
     for name, draft in drafts.items():
         constraint = CONSTRAINT_OF.get(definitions[name].schema.name)
@@ -174,7 +210,9 @@ def _links_by_name(
         if constraint and isinstance(given, str):
             named.setdefault((constraint, given), name)
     links: dict[str, dict[Path, str]] = {}
-    for name, draft in paced(drafts.items() if named else ()):
+    if not named:
+        return links
+    for name, draft in paced(drafts.items()):
         for constraint, value, at in names_in(definitions[name].schema, draft.values.properties):
             other = named.get((constraint, value), name)
             if other != name:
@@ -183,7 +221,9 @@ def _links_by_name(
 
 
 def _depends_on(template: Template, name: str, meter: Meter) -> list[str]:
-    given, at = template.resources[name].get("depends_on"), ("resources", name, "depends_on")
+    """Return the names in a resource's `depends_on`. Raises BadProperty if one is not in the template."""
+    given = template.resources[name].get("depends_on")
+    at = ("resources", name, "depends_on")
     meter.weigh(given)
     names = [given] if isinstance(given, str | int | dict) else as_list(given, *at)
     for index, each in enumerate(names):

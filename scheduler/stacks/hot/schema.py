@@ -27,7 +27,7 @@ _CONTAINERS: Final = (dict, list)
 
 
 def first_unknown(value: object) -> Unknown | None:
-    """None if the whole value is known."""
+    """Return the first `Unknown` at any depth of a value, or None if the whole value is known."""
     if not isinstance(value, _CONTAINERS):
         return value if isinstance(value, Unknown) else None
     for each in value.values() if isinstance(value, dict) else value:
@@ -40,7 +40,9 @@ def first_unknown(value: object) -> Unknown | None:
 
 @dataclass(frozen=True, slots=True)
 class Property:
-    """Checked properties are converted to their type. They have every key, with its default or None if it is unset.
+    """The declaration of a property.
+
+    Checked properties are converted to their type. They have every key, with its default or None if it is unset.
 
     on_change   what an update does if the value differs
     fields      the keys of a map; None takes any
@@ -95,7 +97,7 @@ class BadProperty(ValueError):
 
 
 def follow(value: Any, path: Sequence[Any]) -> Any:
-    """The part of an attribute that keys and indexes lead to. None if there is none, as in Heat."""
+    """Return the part of a value that a path of keys and indexes leads to. None if there is none, as in Heat."""
     for key in path:
         if isinstance(value, Unknown):
             return Unknown(value.resource)
@@ -132,29 +134,37 @@ class Schema:
     """For groups: it gets members only by an update, so a mistake in the definition of none does no harm."""
 
     def validate(self, properties: Values) -> None:
-        """Check what concerns several properties. Raises BadProperty."""
+        """Check the rules that concern several properties. Raises BadProperty."""
 
     def declared_fields(self, written: Values) -> Mapping[str, Property] | None:
         """Return `properties`, with the types that a resource declares itself. `written` has its functions unevaluated."""
         return self.properties
 
     def provides(self, properties: Values) -> Iterable[Hashable]:
-        """Keys that others wait for without naming this resource, such as `("subnet on", network)`."""
+        """Return the keys by which others wait for this resource without naming it, such as `("subnet on", network)`."""
         return ()
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
-        """It depends on the resources of its template that provide one of these keys, unless that makes a cycle."""
+        """Return the keys that this resource waits for.
+
+        It depends on the resources of its template that provide one of them, unless that makes a cycle.
+        """
         return ()
 
     def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
-        """For groups: the members at the end of a creation or update. None if an `Unknown` decides it."""
+        """Return a group's members at the end of a creation or update.
+
+        None if an `Unknown` decides it, or it is no group.
+        """
         return None
 
     def has_attribute(self, name: str) -> bool:
+        """Whether `get_attr` may ask for this attribute."""
         return name == "show" or name in self.attributes
 
     def attribute(self, values: Values, path: Sequence[Any]) -> Any:
-        """`get_attr` on the attributes that the type has reported. An empty path gives all."""
+        """Evaluate `get_attr` on the attributes that the type has reported. An empty path gives all."""
         if path and path[0] == "show":
-            return follow({key: each for key, each in values.items() if key not in self.secret_attributes}, path[1:])
+            public = {key: each for key, each in values.items() if key not in self.secret_attributes}
+            return follow(public, path[1:])
         return follow(dict(values), path)

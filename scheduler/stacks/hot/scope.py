@@ -41,7 +41,7 @@ class _Parent(NamedTuple):
 def bind(
     source: StackSource, types: Mapping[str, S], identity: Identity | None = None, *, need_values: bool = True
 ) -> Scope[S]:
-    """The top stack. `validation.validate` checks the outputs and what is nested."""
+    """Parse a source, and return its top stack. `validation.validate` checks the outputs and what is nested."""
     return bind_library(Library(source, types, need_values=need_values), identity)
 
 
@@ -70,16 +70,20 @@ class Scope(Generic[S]):
         parent: _Parent | None,
         is_sample: bool = False,
     ) -> None:
-        self.library, self.template, self.environment = library, template, library.environment
+        self.library = library
+        self.template = template
+        self.environment = library.environment
         self.path: str = f"{parent.scope.path}{parent.name}/" if parent else ""
         self.given: Values = {} if parent else self.environment.parameters
         self.schema: NestedSchema | None = None
         passed: Set[str] = frozenset()
-        if parent and isinstance(schema := parent.scope.resources[parent.name].schema, NestedSchema):
-            self.schema = schema
-            self.given = schema.arguments(parent.values.properties)
-            places = parent.scope.secrets.places[parent.name]
-            passed = schema.secret_arguments(parent.scope.resources[parent.name].secret, places)
+        if parent:
+            definition = parent.scope.resources[parent.name]
+            if isinstance(definition.schema, NestedSchema):
+                self.schema = definition.schema
+                self.given = self.schema.arguments(parent.values.properties)
+                places = parent.scope.secrets.places[parent.name]
+                passed = self.schema.secret_arguments(definition.secret, places)
         self.hidden = frozenset(name for name, each in template.parameters.items() if each.hidden or name in passed)
         self.outputs = {
             name: str(each.get("description") or "No description given") for name, each in template.outputs.items()
@@ -88,7 +92,9 @@ class Scope(Generic[S]):
         self.resources: dict[str, Definition[S]] = {}
         self.drafts: dict[str, Draft] = {}
         self.secrets: Secrets = Secrets(self)
-        self._parent, self._identity, self._is_sample = parent, identity, is_sample
+        self._parent = parent
+        self._identity = identity
+        self._is_sample = is_sample
         # Heat's /validate does not look at properties below the top stack, and its tests rely on that.
         self._is_lax = bool(parent and template.version and not library.need_values)
         self._sample_identity = Identity(project_id=identity.project_id)
@@ -98,19 +104,24 @@ class Scope(Generic[S]):
         meter = Meter(WORK_BYTES_MAX)
         try:
             self.parameters = library.parameters(template, self.given, self.parameter_error, meter)
-            self._registry: Registry = (
-                parent.scope._registry.below(parent.name, parent.scope._mapped_by.get(parent.name, ""), meter)
-                if parent
-                else self.environment.top_registry(meter)
-            )
+            self._registry: Registry = self._make_registry(meter)
             self._context = self._make_context()
             self._define_resources(meter)
             self._draft_resources(meter)
         except BadProperty as error:
             raise self.error(error) from None
 
+    def _make_registry(self, meter: Meter) -> Registry:
+        """Return the resource registry as this stack sees it."""
+        if not self._parent:
+            return self.environment.top_registry(meter)
+        scope, name, _ = self._parent
+        return scope._registry.below(name, scope._mapped_by.get(name, ""), meter)
+
     def _make_context(self) -> Context:
-        library, file = self.library, self.template.document.name
+        """Collect what the stack's functions can see: parameters, resources, files, and the parent resource's sections."""
+        library = self.library
+        file = self.template.document.name
         facade: Values | None = None
         is_secret = False
         if self._parent:
@@ -145,10 +156,13 @@ class Scope(Generic[S]):
                 self.library.warn(self.error(error), "Nothing may use this condition.")
 
     def _define_resources(self, meter: Meter) -> None:
-        evaluation, types = Evaluation(self._context), self.library.types
+        """Decide the conditions, and fill `resources` with the definition of each resource that may exist."""
+        evaluation = Evaluation(self._context)
+        types = self.library.types
         self._decide_conditions(evaluation)
         for name, body in paced(self.template.resources.items()):
-            if (holds := evaluation.holds(body, ("resources", name))) is False:
+            holds = evaluation.holds(body, ("resources", name))
+            if holds is False:
                 continue
             try:
                 if len(as_text(body["type"])) > TYPE_LENGTH_MAX:
@@ -156,21 +170,25 @@ class Scope(Generic[S]):
                 entries = self._registry.entries(name)
                 target, key = self._registry.resolve(body["type"], entries, types)
                 kind = types.get(target)
-                schema: Schema = kind or self.library.template(target, "" if key else self.template.document.name)
+                referrer = "" if key else self.template.document.name
+                schema: Schema = kind or self.library.template(target, referrer)
             except BadProperty as error:
                 raise prefixed(error, "resources", name, "type") from None
             if kind and target == INLINE_TYPE:
                 kind = None
                 schema = inline_schema(self.library, self._context, name, meter)
             self._mapped_by[name] = "" if target in types else key
-            self.resources[name] = each = Definition(name, body["type"], kind, schema, holds is True)
+            definition = Definition(name, body["type"], kind, schema, is_certain=holds is True)
+            self.resources[name] = definition
             if entries:
-                each.hooks, each.restricted_actions = marks(entries, "hooks"), marks(entries, "restricted_actions")
+                definition.hooks = marks(entries, "hooks")
+                definition.restricted_actions = marks(entries, "restricted_actions")
         count = len(self.template.resources) + len(self.template.conditions) + len(self.outputs)
         meter.spend(evaluation.meter.spent_bytes + count * NODE_BYTES * 8)
         self.library.resources[self._is_sample].set((self.path,), len(self.resources))
 
     def _draft_resources(self, meter: Meter) -> None:
+        """Evaluate a draft of each resource. Then sort `resources` by their dependencies, and trace their secrets."""
         for name, definition in self.resources.items():
             with self._evaluating(None, "resources", name) as evaluation:
                 body = self.template.resources[name]
@@ -178,18 +196,23 @@ class Scope(Generic[S]):
         inherited: set[Path] = set()
         if self._parent and not self.template.version:
             scope, group, _ = self._parent
-            key, places = scope.resources[group].schema.member_property, scope.secrets.places[group]
+            key = scope.resources[group].schema.member_property
+            places = scope.secrets.places[group]
             inherited = below(places, "properties", key) if key else {() for _ in places}
         order = dependencies(self.template, self.resources, self.drafts, self.path, meter)
         meter.spend(len(inherited) * len(order) * NODE_BYTES)
         self.library.work.set((self.path,), meter.spent_bytes)
         for name, depends_on in paced(order.items()):
-            self.resources[name] = definition = self.resources.pop(name)
-            definition.depends_on, definition.secret = depends_on, self.secrets.trace(name, inherited)
+            definition = self.resources.pop(name)
+            self.resources[name] = definition  # moves it to the end
+            secret = self.secrets.trace(name, inherited)
+            definition.depends_on = depends_on
+            definition.secret = secret
 
     def evaluate(self, name: str, resolver: Resolver) -> Evaluated:
-        """The resolver is asked only about the resource's dependencies."""
-        draft, definition = self.drafts[name], self.resources[name]
+        """Return a resource's values, with what it reads from others. The resolver is asked only about its dependencies."""
+        draft = self.drafts[name]
+        definition = self.resources[name]
         used = {read.resource for read in draft.reads if read.resource}
         if not used or not draft.is_usable or not used <= definition.depends_on:
             return draft.values
@@ -197,13 +220,14 @@ class Scope(Generic[S]):
             return evaluate_resource(definition, self.template.resources[name], evaluation, is_lax=self._is_lax)
 
     def output(self, name: str, resolver: Resolver | None) -> Any:
-        """None if its condition is false."""
+        """Return the value of an output. None if its condition is false."""
         with self._evaluating(resolver, "outputs", name) as evaluation:
             return evaluation.output(name)
 
     def output_values(self, names: Iterable[str], resolver: Resolver) -> tuple[dict[str, Any], dict[str, str]]:
-        """The values of these outputs, and the errors of those that have none."""
-        values, errors = {}, {}
+        """Evaluate outputs. Return their values by name, and the errors of those that have none."""
+        values = {}
+        errors = {}
         for name in names:
             try:
                 values[name] = self.output(name, resolver)
@@ -212,19 +236,23 @@ class Scope(Generic[S]):
         return values, errors
 
     def as_attributes(self, resolver: Resolver) -> tuple[dict[str, Any], dict[str, str]]:
-        """`output_values`, with all else that `get_attr` can read of a nested template."""
+        """Return all that `get_attr` can read of this nested stack, and the errors of the outputs that have no value.
+
+        That is its outputs, `resource.NAME` and `resource.NAME.ATTRIBUTE`.
+        """
         values, errors = self.output_values(self.outputs, resolver)
         if self.schema:
             values = self.schema.as_attributes(values, errors, self._identity.stack_name)
         for name, definition in paced(self.resources.items()):
             own = resolver.attribute(name, []) or {}
-            own = dict.fromkeys(definition.schema.attributes, own) if isinstance(own, Unknown) else own
+            if isinstance(own, Unknown):
+                own = dict.fromkeys(definition.schema.attributes, own)
             values[f"resource.{name}"] = resolver.reference(name)
             values |= {f"resource.{name}.{key}": each for key, each in own.items()}
         return values, errors
 
     def output_reads(self, name: str) -> list[Read]:
-        """What an output uses, up to its first mistake."""
+        """Return the resources and hidden values that an output reads, up to its first mistake."""
         with self._evaluating(None, "outputs", name) as evaluation, suppress(BadProperty):
             evaluation.output(name)
         return evaluation.reads
@@ -233,11 +261,11 @@ class Scope(Generic[S]):
         return self.secrets.in_output(name)
 
     def is_secret_attribute(self, name: str, path: Sequence[Any] | None) -> bool:
-        """An empty path asks about any attribute, and None about `get_resource`."""
+        """Whether an attribute of a resource is secret. An empty path asks about any, and None about `get_resource`."""
         return self.secrets.in_attribute(name, path)
 
     def child(self, name: str, evaluated: Evaluated, identity: Identity, *, is_sample: bool = False) -> Scope[S]:
-        """The stack of a resource whose type is a template."""
+        """Bind and return the nested stack of a resource whose type is a template."""
         schema = self.resources[name].schema
         assert isinstance(schema, NestedSchema)
         return self._nest(schema.template, identity, _Parent(self, name, evaluated), is_sample)
@@ -245,11 +273,12 @@ class Scope(Generic[S]):
     def group(
         self, name: str, members: Mapping[str, Member], identity: Identity, *, is_sample: bool = False
     ) -> Scope[S]:
-        """The stack of a group's members."""
+        """Bind and return the nested stack whose resources are the members of the group `name`."""
         if not is_sample and name in self._grouped:  # or members that come and go would use up the limits
             for total in (self.library.work, *self.library.resources.values()):
                 total.forget(f"{self.path}{name}/")
-        self._grouped.update(() if is_sample else [name])
+        if not is_sample:
+            self._grouped.add(name)
         bodies = {
             key: {"type": each.type, "properties": each.properties, "metadata": each.metadata}
             for key, each in members.items()
@@ -258,30 +287,39 @@ class Scope(Generic[S]):
         return self._nest(Template(self.template.document, bodies), identity, parent, is_sample)
 
     def _nest(self, template: Template, identity: Identity, parent: _Parent, is_sample: bool) -> Scope[S]:
+        """Bind a template as a stack below this one. Raises TemplateError if stacks are nested too deeply."""
         if self.path.count("/") >= NESTING_MAX:
             problem = f"stacks are nested more than {NESTING_MAX} deep; check that no template includes itself"
             raise self.error(TooLarge(problem, "resources", parent.name, "type"))
         return Scope(self.library, template, identity, parent, is_sample)
 
     def sample(self, name: str) -> tuple[Scope[S], int] | None:
-        """A resource's nested stack as far as it is known now, and how many times the real one repeats it."""
+        """Return a resource's nested stack as far as it is known now, and how many times the real one repeats it.
+
+        None if the resource has no nested stack. A group's sample has one member, which stands for all.
+        """
         if name not in self._samples:
-            definition, draft = self.resources[name], self.drafts[name]
-            identity, found = self._sample_identity, None
-            if definition.type is None:
-                found = self.child(name, draft.values, identity, is_sample=True), 1
-            elif draft.is_usable and definition.external_id is None:
-                try:
-                    members, count = sample_members(definition.schema, draft.values)
-                    self.library.work.set((self.path, "members", name), count * draft.size_bytes // 4)
-                except BadProperty as error:
-                    raise self.locate(name, error) from None
-                if members and self.is_off(name):
-                    found = self._sample_of_none(name, members)
-                elif members:
-                    found = self.group(name, members, identity, is_sample=True), count
-            self._samples[name] = found
+            self._samples[name] = self._bind_sample(name)
         return self._samples[name]
+
+    def _bind_sample(self, name: str) -> tuple[Scope[S], int] | None:
+        """Bind a resource's nested stack to the resource's draft. Returns what `sample` does, without its cache."""
+        definition = self.resources[name]
+        draft = self.drafts[name]
+        if definition.type is None:
+            return self.child(name, draft.values, self._sample_identity, is_sample=True), 1
+        if not draft.is_usable or definition.external_id is not None:
+            return None
+        try:
+            members, count = sample_members(definition.schema, draft.values)
+            self.library.work.set((self.path, "members", name), count * draft.size_bytes // 4)
+        except BadProperty as error:
+            raise self.locate(name, error) from None
+        if not members:
+            return None
+        if self.is_off(name):
+            return self._sample_of_none(name, members)
+        return self.group(name, members, self._sample_identity, is_sample=True), count
 
     def is_off(self, name: str) -> bool:
         """Whether a resource is a group that certainly has no members until the stack is updated."""
@@ -302,20 +340,20 @@ class Scope(Generic[S]):
         return sample, 0
 
     def _sample_all(self) -> None:
+        """Bind the samples of all nested stacks, at any depth, so that their mistakes are raised."""
         for name in paced(self.resources):
             if sample := self.sample(name):
                 sample[0]._sample_all()
 
     def shown_parameters(self) -> dict[str, str]:
-        """As the API shows them."""
-        pseudo = {name: "" if isinstance(each, Unknown) else each for name, each in self._identity.parameters().items()}
-        return pseudo | {
-            name: MASK if name in self.hidden else self.template.parameters[name].as_text(value)
-            for name, value in paced(self.parameters.items())
-        }
+        """Return the parameters and pseudo parameters as the API shows them: as text, with the hidden ones masked."""
+        shown = {name: "" if isinstance(each, Unknown) else each for name, each in self._identity.parameters().items()}
+        for name, value in paced(self.parameters.items()):
+            shown[name] = MASK if name in self.hidden else self.template.parameters[name].as_text(value)
+        return shown
 
     def check_immutable(self, old: Values) -> None:
-        """`old` has the `parameters` before an update."""
+        """Raise TemplateError if an immutable parameter differs from `old`, the `parameters` before an update."""
         changed = [
             name
             for name, value in self.parameters.items()
@@ -326,11 +364,12 @@ class Scope(Generic[S]):
             raise self.parameter_error(changed[0], BadProperty(problem))
 
     def redact(self, text: str, name: str = "", properties: Values | None = None) -> str:
-        """Mask the hidden parameters, and the secrets among these properties of a resource."""
+        """Mask secrets in a message: the hidden parameters, and the secret ones among these properties of a resource."""
         text = redact(text, self._secret_values(name, properties or {}))
         return self._parent.scope.redact(text) if self._parent else text
 
     def _secret_values(self, name: str, properties: Values) -> list[Any]:
+        """Return the values of the hidden parameters, and of the secret properties of the resource `name`."""
         secret = self.resources[name].secret if name in self.resources else frozenset()
         return [self.parameters.get(key) for key in self.hidden] + [properties.get(key) for key in secret]
 
@@ -352,7 +391,7 @@ class Scope(Generic[S]):
         return self.error(located)
 
     def parameter_error(self, name: str, error: BadProperty) -> TemplateError:
-        """Report a mistake where the parameter's value was written."""
+        """Return the TemplateError for a wrong parameter, with the file and line where its value was written."""
         is_given = self.given.get(name) is not None
         if is_given and self._parent:
             within = self.schema.arguments_at if self.schema else ()
@@ -364,7 +403,10 @@ class Scope(Generic[S]):
         return self.template.document.error(error, "parameters", name)
 
     def error(self, error: BadProperty) -> TemplateError:
-        """The path begins at the top of the template. A member's mistake is reported in its group."""
+        """Turn a mistake into a TemplateError with its file and line, and without secrets.
+
+        Its path begins at the top of the template. A member's mistake is reported in its group.
+        """
         error.args = (self.redact(str(error)),)
         name = str(error.path[1]) if len(error.path) > 1 and error.path[0] == "resources" else ""
         properties = self.drafts[name].values.properties if name in self.drafts else {}
@@ -375,12 +417,19 @@ class Scope(Generic[S]):
         if self._parent and not (self.template.version and error.path):
             scope, name, _ = self._parent
             key = scope.resources[name].schema.member_property
-            error.path = ("resources", name, *(("properties", key, *error.path[2:]) if key and error.path else ()))
+            if key and error.path:
+                error.path = ("resources", name, "properties", key, *error.path[2:])
+            else:
+                error.path = ("resources", name)
             return scope.error(error)
         return self.template.document.error(error)
 
     @contextmanager
     def _evaluating(self, resolver: Resolver | None, *at: str) -> Iterator[Evaluation]:
+        """Give the block a new evaluation of the part at `at`, and count its work toward the stack's limit.
+
+        A BadProperty from the block becomes a TemplateError without secrets.
+        """
         evaluation = Evaluation(self._context, resolver)
         try:
             self.library.work.set((self.path, *at), 0)

@@ -32,6 +32,8 @@ WITHHELD: Final = "the reason is not shown, because it may quote one of very man
 
 
 class _Stack(Protocol):
+    """What `Secrets` needs of a `Scope`, which this module can't import."""
+
     resources: dict[str, Definition[Any]]
     drafts: dict[str, Draft]
     outputs: dict[str, str]
@@ -45,7 +47,10 @@ class _Stack(Protocol):
 
 
 class Secrets:
-    """Of one stack. `places` has, by resource, the paths within it at which it uses a secret."""
+    """Tells which properties, attributes and outputs of one stack are secret.
+
+    `places` has, by resource, the paths within it at which it uses a secret.
+    """
 
     def __init__(self, stack: _Stack) -> None:
         self.places: dict[str, set[Path]] = {}
@@ -54,38 +59,51 @@ class Secrets:
         self._attributes: dict[tuple[str, Path | None], bool] = {}
 
     def trace(self, name: str, inherited: set[Path]) -> frozenset[str]:
-        """A resource's secret properties, once its dependencies are traced. A member inherits its group's places."""
-        draft, schema = self._stack.drafts[name], self._stack.resources[name].schema
+        """Record where a resource uses secrets, and return the names of its secret properties.
+
+        Its dependencies must have been traced. A member inherits its group's places, as `inherited`.
+        """
+        draft = self._stack.drafts[name]
+        schema = self._stack.resources[name].schema
         self.places[name] = inherited | {read.at[2:] for read in draft.reads if self._in_read(read)}
         found = _secret_properties(schema, draft.values.properties, self.places[name])
-        sample = self._stack.sample(name) if schema.member_property else None
+        if not schema.member_property:
+            return found
+        sample = self._stack.sample(name)
         if sample and any(each.secret for each in sample[0].resources.values()):
             return found | {schema.member_property}
-        if sample is None and draft.is_usable and schema.member_property and self._stack.is_off(name):
+        if sample is None and draft.is_usable and self._stack.is_off(name):
             return found | {schema.member_property}  # its definition is wrong, so nobody can tell
         return found
 
     def among(self, evaluation: Evaluation) -> list[Any]:
-        """The secrets that an evaluation has read, and what it has made of them."""
+        """Return the secret values that an evaluation has read, and the results that it has made of them."""
         places = {read.at for read in evaluation.reads if self._in_read(read)}
         around = {at[:length] for at in places for length in range(len(at) + 1)}
         return [value for at, value in evaluation.results.items() if at in around]
 
     def _in_read(self, read: Read) -> bool:
+        """Whether a read may give a secret: a hidden value, a resource that is not traced yet, or a secret attribute."""
         return read.resource not in self.places or self.in_attribute(read.resource, read.attribute)
 
     def in_output(self, name: str) -> bool:
+        """Whether an output reads a secret."""
         if name not in self._outputs:
             self._outputs[name] = any(map(self._in_read, self._stack.output_reads(name)))
         return self._outputs[name]
 
     def in_attribute(self, name: str, path: Sequence[Any] | None) -> bool:
-        keys = None if path is None else tuple(map(str, takewhile(lambda key: not first_unknown(key), path)))
+        """Whether an attribute of a resource is secret. An empty path asks about any, and None about `get_resource`."""
+        keys = None
+        if path is not None:
+            known_keys = takewhile(lambda key: not first_unknown(key), path)
+            keys = tuple(map(str, known_keys))
         if (name, keys) not in self._attributes:
             self._attributes[name, keys] = self._in_attribute(self._stack.resources[name], keys)
         return self._attributes[name, keys]
 
     def _in_attribute(self, definition: Definition[Any], path: Path | None) -> bool:
+        """Work out whether an attribute of a resource is secret, without the cache. A nested stack answers for itself."""
         schema = definition.schema
         if sample := self._stack.sample(definition.name):
             inner = sample[0].secrets
@@ -106,6 +124,7 @@ class Secrets:
         return path[0] in secret if path else bool(secret)
 
     def _in_template(self, path: Path | None) -> bool:
+        """Whether what a parent reads of this nested template is secret: an output, an inner resource, or the reference."""
         outputs = self._stack.outputs
         if path is None:
             return REFERENCE_OUTPUT in outputs and self.in_output(REFERENCE_OUTPUT)
@@ -117,18 +136,23 @@ class Secrets:
         return any(map(self.in_output, outputs))
 
     def _in_members(self, group: Schema, path: Path | None) -> bool:
+        """Whether an attribute of the group whose members this stack holds shows a secret of any member."""
         if path is None or path[:1] in (("current_size",), ("removed_rsrc_list",)):
             return False
         return any(self.in_attribute(name, member_attribute(group, path)) for name in self._stack.resources)
 
 
 def below(paths: Iterable[Path], *prefix: str) -> set[Path]:
-    """The secret places within a part of a resource. An empty path stands for all of it."""
-    found = set()
+    """Return the paths that lie within `prefix`, relative to it.
+
+    A path that ends or reaches a function before the end of the prefix gives an empty path, which stands for all of
+    that part.
+    """
+    found: set[Path] = set()
     for path in paths:
         for index, key in enumerate(prefix):
             if index == len(path) or path[index] in FUNCTIONS:
-                found.add(path[:0])
+                found.add(())
                 break
             if path[index] != key:
                 break
@@ -138,8 +162,9 @@ def below(paths: Iterable[Path], *prefix: str) -> set[Path]:
 
 
 def _secret_properties(schema: Schema, properties: Values, places: Iterable[Path]) -> frozenset[str]:
-    """`places` are where the resource uses secrets."""
-    fields, used = schema.properties or {}, below(places, "properties")
+    """Return the names of the properties that are declared secret, or that hold one of the secret `places`."""
+    fields = schema.properties or {}
+    used = below(places, "properties")
     if any(not path or (path[0] in FUNCTIONS and path[0] not in properties) for path in used):
         return frozenset(properties)
     marked = [name for name, value in properties.items() if value is not None and _is_marked(fields.get(name), value)]
@@ -147,6 +172,7 @@ def _secret_properties(schema: Schema, properties: Values, places: Iterable[Path
 
 
 def _is_marked(field: Property | None, value: Any) -> bool:
+    """Whether a value, or any part of it, is set for a property that is declared secret."""
     if field is None or value is None:
         return False
     if field.items and isinstance(value, list) and not field.secret:
@@ -173,11 +199,13 @@ def can_search(text: str, secrets: list[Any]) -> bool:
 def redact(text: str, secrets: list[Any]) -> str:
     """Mask the secrets in a message. If there are too many to look for, withhold the message."""
     if not can_search(text, secrets):
-        return text and WITHHELD
+        return WITHHELD if text else ""
     # Of a secret that is longer than the text, the text can have only the beginning.
     leaves = (each[: len(text) + _QUOTED_CHARS_MAX] for each in _leaves(secrets))
     forms = {form for each in leaves for form in (each, repr(each)[1:-1], brief(each), each[:24])}
-    for secret in sorted((each for each in forms if each in text), key=lambda each: (-len(each), each)):
+    present = [each for each in forms if each in text]
+    present.sort(key=lambda each: (-len(each), each))
+    for secret in present:
         if len(secret) > _WORD_LENGTH_MAX:
             text = text.replace(secret, MASK)
         elif secret.strip("* "):
@@ -206,6 +234,7 @@ def secret_keys(path: Path, written: Any, schema: Schema | None, secrets: list[A
 
 
 def _keys(value: Any) -> Iterator[str]:
+    """Yield the keys of all maps within a value."""
     if isinstance(value, dict | list):
         pace()
         if isinstance(value, dict):
@@ -215,6 +244,7 @@ def _keys(value: Any) -> Iterator[str]:
 
 
 def _field_names(field: Property) -> Iterator[str]:
+    """Yield the names of all fields that a property declares, at any depth."""
     if field.items:
         yield from _field_names(field.items)
     for name, each in (field.fields or {}).items():
@@ -223,6 +253,7 @@ def _field_names(field: Property) -> Iterator[str]:
 
 
 def _leaves(value: Any) -> Iterator[str]:
+    """Yield the text of each number and non-empty string within a value."""
     if isinstance(value, dict | list):
         for each in value.values() if isinstance(value, dict) else value:
             yield from _leaves(each)

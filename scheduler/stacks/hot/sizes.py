@@ -18,7 +18,10 @@ _UNPACED_ITEMS_MAX: Final = 500
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """`items` counts the entries of lists and maps, and `chars` the characters of their keys and strings."""
+    """The size of a JSON value.
+
+    `items` counts the entries of lists and maps, and `chars` the characters of their keys and strings.
+    """
 
     items: int = 0
     chars: int = 0
@@ -30,6 +33,7 @@ class Size:
         return Size(self.items - other.items, self.chars - other.chars)
 
     def exceeds(self, limit: Size) -> bool:
+        """Whether it has more items or more characters than the limit."""
         return self.items > limit.items or self.chars > limit.chars
 
     def __str__(self) -> str:
@@ -81,7 +85,7 @@ class Room:
         self._used = Size()
 
     def takes(self, size: Size) -> bool:
-        """Count a value if it still fits."""
+        """Count a value of this size if it still fits, and return whether it did."""
         fits = not (self._used + size).exceeds(self._limit)
         if fits:
             self._used += size
@@ -115,4 +119,5 @@ def comparison_key(value: Any) -> str:
         return "{" + ",".join(sorted(f"{key!r}:{comparison_key(each)}" for key, each in value.items())) + "}"
     if isinstance(value, list):
         return "[" + ",".join(map(comparison_key, value)) + "]"
-    return repr(int(value) if isinstance(value, int | float) and value % 1 == 0 else value)
+    is_whole_number = isinstance(value, int | float) and value % 1 == 0
+    return repr(int(value) if is_whole_number else value)

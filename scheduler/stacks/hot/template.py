@@ -37,7 +37,7 @@ REFERENCE_OUTPUT: Final = "OS::stack_id"
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """The members of a group are a template without a version, and so without functions."""
+    """A parsed template. The members of a group are a template without a version, and so without functions."""
 
     document: Document
     resources: dict[str, dict[str, Any]]
@@ -51,10 +51,11 @@ class Template:
 
     @property
     def data(self) -> dict[str, Any]:
-        """The template as a JSON map. That of a group leaves out the values, which may be secret."""
+        """Return the template as a JSON map. That of a group leaves out the values, which may be secret."""
         if self.version:
             return self.document.data
-        return {_VERSION: WALLABY, "resources": {name: {"type": each["type"]} for name, each in self.resources.items()}}
+        resources = {name: {"type": each["type"]} for name, each in self.resources.items()}
+        return {_VERSION: WALLABY, "resources": resources}
 
 
 class NestedSchema(Schema):
@@ -65,7 +66,8 @@ class NestedSchema(Schema):
     """Where the parameters' values are within the resource's properties."""
 
     def __init__(self, template: Template, defaults: Values) -> None:
-        self.template, self.name = template, template.document.name
+        self.template = template
+        self.name = template.document.name
         self.properties = self.fields = {
             name: Property(
                 "any",
@@ -106,11 +108,15 @@ class NestedSchema(Schema):
         return path
 
     def has_attribute(self, name: str) -> bool:
+        """Whether the name is an output, `show`, or begins with `resource.NAME` for a resource of the template."""
         is_inner = name.startswith("resource.") and name.split(".")[1] in self.template.resources
         return is_inner or super().has_attribute(name)
 
     def attribute(self, values: Values, path: Sequence[Any]) -> Any:
-        """`values` has the outputs, and may have `resource.NAME` and `resource.NAME.ATTRIBUTE`."""
+        """Evaluate `get_attr` on a nested stack.
+
+        `values` has the outputs, and may have `resource.NAME` and `resource.NAME.ATTRIBUTE`.
+        """
         if not path or (path[0] == "show" and "show" not in self.attributes):
             return follow({name: values.get(name) for name in self.attributes}, path[1:])
         if len(path) > 1 and path[0] not in self.attributes and path[0].count(".") == 1:
@@ -119,7 +125,7 @@ class NestedSchema(Schema):
 
 
 def parse_template(document: Document, meter: Meter) -> Template:
-    """Raises TemplateError."""
+    """Check a document's version, sections and names, and return it as a template. Raises TemplateError."""
     with document.locating():
         version = _version(document.data)
         data = _keys(document.data, version, _SECTIONS, what="section")
@@ -128,7 +134,8 @@ def parse_template(document: Document, meter: Meter) -> Template:
             for name, body in paced(_section(data, "parameters").items())
         }
         stray = _check_groups(data.get("parameter_groups"), parameters)
-        resources, outputs = _section(data, "resources"), _section(data, "outputs")
+        resources = _section(data, "resources")
+        outputs = _section(data, "outputs")
         for name, body in resources.items():
             if "/" in name:
                 raise BadProperty("a resource's name can't have a `/`; rename it", "resources", name)
@@ -144,6 +151,7 @@ def parse_template(document: Document, meter: Meter) -> Template:
 
 
 def _version(data: Values) -> str:
+    """Return the date of a template's `heat_template_version`. Raises BadProperty if it is missing or unknown."""
     if _VERSION not in data:
         if "AWSTemplateFormatVersion" in data or "HeatTemplateFormatVersion" in data:
             raise BadProperty(f"CloudFormation templates are not supported; write HOT, with `{_VERSION}: {WALLABY}`")
@@ -158,14 +166,17 @@ def _version(data: Values) -> str:
 
 
 def _keys(body: object, version: str, keys: tuple[str, ...], *path: str, what: str = "key") -> dict[str, Any]:
+    """Return `body`, which must be a map with only those of `keys` that the template's version has. Raises BadProperty."""
     found = as_map(body, *path, keys=keys, what=what)
-    for key in ("conditions", "condition", "external_id") if version < NEWTON else ():
-        if key in found:
-            raise BadProperty(needs(key, NEWTON), *path, key)
+    if version < NEWTON:
+        for key in ("conditions", "condition", "external_id"):
+            if key in found:
+                raise BadProperty(needs(key, NEWTON), *path, key)
     return found
 
 
 def _section(data: Values, section: str) -> dict[str, Any]:
+    """Return a section of a template as a map, and check its names and their number. Raises BadProperty."""
     found = as_map(data.get(section) or None, section)
     if section in ("parameters", "outputs") and len(found) > DECLARED_COUNT_MAX:
         raise BadProperty(f"a template can have {DECLARED_COUNT_MAX:,} {section}; combine some in a map", section)
@@ -174,7 +185,8 @@ def _section(data: Values, section: str) -> dict[str, Any]:
         if not 0 < len(name) <= NAME_LENGTH_MAX:
             raise BadProperty(rule, section, name)
         if not name.isprintable():
-            error = UnknownName(f"{rule}; {character_advice(name) or 'remove the tab or line break'}", section, name)
+            advice = character_advice(name) or "remove the tab or line break"
+            error = UnknownName(f"{rule}; {advice}", section, name)
             error.name = name
             error.meant = "".join(filter(str.isprintable, name))
             raise error
@@ -182,7 +194,10 @@ def _section(data: Values, section: str) -> dict[str, Any]:
 
 
 def _check_groups(groups: object, parameters: dict[str, Parameter]) -> list[BadProperty]:
-    """Return the first stray keys of the groups, which do no harm. Raises BadProperty for other mistakes."""
+    """Check `parameter_groups`, and return errors for its first stray keys, which do no harm.
+
+    Raises BadProperty for other mistakes.
+    """
     stray: list[BadProperty] = []
     grouped = set()
     for index, group in enumerate(as_list(groups or None, "parameter_groups")):

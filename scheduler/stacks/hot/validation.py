@@ -35,13 +35,17 @@ class Lookup:
     path: Path = ()
 
     def error(self, problem: str) -> TemplateError:
-        return self.locate(
-            BadProperty(f"{MASK} is no valid {self.constraint}" if self.is_secret else problem, *self.path)
-        )
+        """Return the error for a failed lookup, with its file and line. For a secret, a masked text replaces `problem`."""
+        if self.is_secret:
+            problem = f"{MASK} is no valid {self.constraint}"
+        return self.locate(BadProperty(problem, *self.path))
 
 
 def validate(scope: Scope[Any]) -> list[Lookup]:
-    """Raises TemplateError for the first mistake. `mistakes.checked` reports all."""
+    """Check a stack and all below it, and return the names and ids that only the cloud can check.
+
+    Raises TemplateError for the first mistake. `mistakes.checked` reports all.
+    """
     _check_outputs(scope)
     _check_defaults(scope)
     found: list[Lookup] = []
@@ -73,7 +77,8 @@ def _check_defaults(scope: Scope[Any]) -> None:
     """Warn of `parameter_defaults` that no template can declare. Others may be meant for other templates."""
     for (section, name), document in paced(scope.environment.origins.items()):
         if not name.isprintable() and len(scope.library.warnings) < WARNINGS_MAX:
-            problem = BadProperty(f"no parameter can have this name; {character_advice(name) or 'rename it'}")
+            advice = character_advice(name) or "rename it"
+            problem = BadProperty(f"no parameter can have this name; {advice}")
             scope.library.warn(document.error(problem, section, name), "It has no effect.")
 
 
@@ -83,51 +88,63 @@ def _check_effects(scope: Scope[Any], name: str) -> None:
     for key, value in scope.drafts[name].values.properties.items():
         is_ignored = value and key in fields and not fields[key].has_effect
         if is_ignored and len(scope.library.warnings) < WARNINGS_MAX:
-            scope.library.warn(scope.error(BadProperty(fields[key].description, "resources", name, "properties", key)))
+            problem = BadProperty(fields[key].description, "resources", name, "properties", key)
+            scope.library.warn(scope.error(problem))
 
 
 def _visit(scope: Scope[Any], found: list[Lookup]) -> int:
-    """The number of resources in and below a stack."""
+    """Check a stack and its nested stacks, add their lookups to `found`, and return the number of their resources."""
     found += _parameter_lookups(scope)
     count = len(scope.resources)
     for name, definition in paced(scope.resources.items()):
         if definition.is_certain and definition.external_id is None:
+            locate = partial(scope.locate, name)
             for kind, value, path in names_in(definition.schema, scope.drafts[name].values.properties):
-                found.append(
-                    Lookup(kind, value, False, path[0] in definition.secret, partial(scope.locate, name), path)
-                )
+                is_secret = path[0] in definition.secret
+                found.append(Lookup(kind, value, is_parameter=False, is_secret=is_secret, locate=locate, path=path))
         _check_effects(scope, name)
         _check_member_attributes(scope, scope.drafts[name].reads)
-        if (sample := scope.sample(name)) and (sample[1] or not scope.is_off(name)):
+        if sample := scope.sample(name):
             nested, times = sample
-            count += times * _visit(nested, found if times and definition.is_certain else [])
+            if times or not scope.is_off(name):
+                will_exist = times and definition.is_certain
+                count += times * _visit(nested, found if will_exist else [])
         if count > RESOURCES_MAX:
             raise scope.error(BadProperty(TOO_MANY, "resources", name))
     return count
 
 
 def _check_member_attributes(scope: Scope[Any], reads: list[Read]) -> None:
-    """A group takes any attribute, because only its members can tell."""
+    """Check that the members of groups have the attributes that these reads ask of them. Raises TemplateError.
+
+    A group itself takes any attribute, because only its members can tell. A group that is off gets only a warning.
+    """
     for read in reads:
         if not read.attribute or not isinstance(read.attribute[0], str):
             continue
         group = scope.resources[read.resource].schema
-        if group.member_property and (sample := scope.sample(read.resource)):
-            name, *_ = member_attribute(group, tuple(read.attribute)) or [None]
-            (member,) = sample[0].resources.values()
-            if not isinstance(name, str) or member.schema.has_attribute(name):
-                continue
-            error: BadProperty = unknown("attribute", name, [*member.schema.attributes, *group.attributes], *read.at)
-            if advice := lacked(member.schema, name, is_attribute=True):
-                error = BadProperty(advice, *read.at)
-            if sample[1] or not scope.is_off(read.resource):
-                raise scope.error(error)
-            scope.library.warn(scope.error(error), f"This matters once the group {read.resource} has members.")
+        sample = scope.sample(read.resource) if group.member_property else None
+        if not sample:
+            continue
+        nested, times = sample
+        path = member_attribute(group, tuple(read.attribute))
+        name = path[0] if path else None
+        (member,) = nested.resources.values()
+        if not isinstance(name, str) or member.schema.has_attribute(name):
+            continue
+        error: BadProperty = unknown("attribute", name, [*member.schema.attributes, *group.attributes], *read.at)
+        if advice := lacked(member.schema, name, is_attribute=True):
+            error = BadProperty(advice, *read.at)
+        if times or not scope.is_off(read.resource):
+            raise scope.error(error)
+        scope.library.warn(scope.error(error), f"This matters once the group {read.resource} has members.")
 
 
 def _parameter_lookups(scope: Scope[Any]) -> Iterator[Lookup]:
+    """Yield a lookup for each value of a parameter that has a custom constraint."""
     for name, value in scope.parameters.items():
         for constraint in scope.template.parameters[name].constraints:
             if constraint.kind == "custom_constraint":
+                locate = partial(scope.parameter_error, name)
                 for kind, each, _ in references(Property(refers_to=constraint.rule), value, ()):
-                    yield Lookup(kind, each, True, name in scope.hidden, partial(scope.parameter_error, name))
+                    yield Lookup(kind, each, is_parameter=True, is_secret=name in scope.hidden, locate=locate)

@@ -8,8 +8,15 @@ from typing import Final, NamedTuple
 
 from scheduler.stacks.hot.errors import brief, character_advice
 
-ICEHOUSE, JUNO, KILO, LIBERTY, MITAKA = "2013-05-23", "2014-10-16", "2015-04-30", "2015-10-15", "2016-04-08"
-NEWTON, OCATA, PIKE, WALLABY = "2016-10-14", "2017-02-24", "2017-09-01", "2021-04-16"
+ICEHOUSE = "2013-05-23"
+JUNO = "2014-10-16"
+KILO = "2015-04-30"
+LIBERTY = "2015-10-15"
+MITAKA = "2016-04-08"
+NEWTON = "2016-10-14"
+OCATA = "2017-02-24"
+PIKE = "2017-09-01"
+WALLABY = "2021-04-16"
 VERSIONS: Final = dict.fromkeys((ICEHOUSE, JUNO, KILO, LIBERTY, MITAKA), "") | {
     NEWTON: "newton",
     OCATA: "ocata",
@@ -21,7 +28,7 @@ VERSIONS: Final = dict.fromkeys((ICEHOUSE, JUNO, KILO, LIBERTY, MITAKA), "") | {
 
 
 class Function(NamedTuple):
-    """`until` is the first version without it, where `successor` takes its place."""
+    """A template function. `until` is the first version without it, where `successor` takes its place."""
 
     since: str
     description: str
@@ -77,25 +84,33 @@ _UNSUPPORTED: Final = {
 
 
 def version_named(text: object) -> str | None:
-    """The version of a date or a release's name."""
-    return next((date for date, release in VERSIONS.items() if text and text in (date, release)), None)
+    """Return the version, as a date, that a date or a release's name stands for. None if there is no such version."""
+    for date, release in VERSIONS.items():
+        if text and text in (date, release):
+            return date
+    return None
 
 
 def functions_of(version: str, with_conditions: bool = False) -> dict[str, str]:
-    """Descriptions by name."""
+    """Return the descriptions of the functions that a version has, by name."""
     table = CONDITION_FUNCTIONS | FUNCTIONS if with_conditions else FUNCTIONS
     return {name: each.description for name, each in table.items() if each.since <= version < each.until}
 
 
 def needs(what: str, version: str) -> str:
+    """Return the message that a feature needs at least this version."""
     return f"{what} needs heat_template_version {version} or later"
 
 
 @cache
 def calls(version: str, in_condition: bool) -> dict[str, str]:
-    """The keys that make a map of one entry a call, each with the reason if it is refused."""
+    """Return the keys that make a map of one entry a function call in this version.
+
+    Each has the reason why the call is refused, or an empty string if it is allowed.
+    """
     found = dict(_UNSUPPORTED)
-    for name, each in (FUNCTIONS | CONDITION_FUNCTIONS if in_condition else FUNCTIONS).items():
+    table = FUNCTIONS | CONDITION_FUNCTIONS if in_condition else FUNCTIONS
+    for name, each in table.items():
         if version >= each.until:
             found[name] = f"the function {name} was removed in version {each.until}; use {each.successor}"
         elif in_condition and name not in CONDITION_FUNCTIONS:
@@ -109,12 +124,14 @@ def calls(version: str, in_condition: bool) -> dict[str, str]:
 
 
 def mistaken_call(value: object) -> str:
-    """Why a map that was probably meant as a call is none. Empty for any other value."""
+    """Return why a map that was probably meant as a function call is none. Empty for any other value."""
     if not isinstance(value, dict):
         return ""
     if len(value) != 1:
-        name = next((key for key in value if key in FUNCTIONS), "")
-        return name and f"the function {name} must be the only key of its map; indent its arguments below it"
+        for key in value:
+            if key in FUNCTIONS:
+                return f"the function {key} must be the only key of its map; indent its arguments below it"
+        return ""
     (name,) = value
     if name in FUNCTIONS:
         return needs(f"the function {name}", FUNCTIONS[name].since)

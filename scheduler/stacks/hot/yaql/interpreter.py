@@ -78,16 +78,22 @@ def evaluate(node: Node, current: Any, meter: Meter) -> Any:
 
 
 def _first_decisive(name: str, arguments: tuple[Node, ...], current: Any, meter: Meter) -> Any:
-    """Evaluate the arguments of `and`, `or` or `coalesce` only until one decides."""
+    """Evaluate the arguments of `and`, `or` or `coalesce` until one decides, and return that one, or else the last."""
     value = None
     for each in arguments:
         value = evaluate(each, current, meter)
-        is_decisive = value is not None if name == "coalesce" else bool(value) == (name == "or")
+        if name == "coalesce":
+            is_decisive = value is not None
+        elif name == "or":
+            is_decisive = bool(value)
+        else:
+            is_decisive = not value
         if is_decisive:
             break
     return value
 
 
 def _title(name: str) -> str:
+    """Return what a message calls an operator or function."""
     titles = {".": "a member after `.`", "[]": "an index", "{}": "a map"}
     return titles.get(name, f"`{name.removeprefix('unary ')}`")

@@ -29,12 +29,14 @@ class WrongType(Exception):
 
 
 def _exactly(kind: type[T], value: object) -> T:
+    """Return the value, whose type must be exactly `kind`. Raises WrongType."""
     if type(value) is not kind:
         raise WrongType
     return value
 
 
 def _number(value: Any) -> Any:
+    """Return the value, which must be an int or a float. Raises WrongType, also for a boolean."""
     if type(value) not in _NUMBERS:
         raise WrongType
     return value
@@ -44,6 +46,7 @@ def _number(value: Any) -> Any:
 
 
 def _add(_: Meter, left: Any, right: Any) -> Any:
+    """Evaluate `+`: add numbers, concatenate strings or lists, or merge maps."""
     if type(left) is type(right) and isinstance(left, str | list):
         return left + right
     if isinstance(left, dict):
@@ -52,30 +55,33 @@ def _add(_: Meter, left: Any, right: Any) -> Any:
 
 
 def _divide(_: Meter, left: Any, right: Any) -> Any:
-    """Whole numbers give a whole number, rounded down."""
+    """Evaluate `/`. Whole numbers give a whole number, rounded down."""
     if type(left) is type(right) is int:
         return left // right
     return _number(left) / _number(right)
 
 
 def _arithmetic(function: Callable[..., Any], _: Meter, left: Any, right: Any) -> Any:
+    """Apply an operator to two numbers. Raises WrongType for anything else."""
     return function(_number(left), _number(right))
 
 
 def _compare(function: Callable[[Any, Any], bool], _: Meter, left: Any, right: Any) -> bool:
+    """Compare two strings or two numbers with an operator. Raises WrongType for anything else."""
     if isinstance(left, str):
         return function(left, _exactly(str, right))
     return function(_number(left), _number(right))
 
 
 def _is_in(_: Meter, item: Any, whole: Any) -> bool:
+    """Evaluate `in`: whether a list has an item, or a string has a substring."""
     if isinstance(whole, str):
         return _exactly(str, item) in whole
     return item in _exactly(list, whole)
 
 
 def _member(meter: Meter, whole: Any, name: str) -> Any:
-    """Of a list, it gives each item's member."""
+    """Evaluate `whole.name`: the value of a map's key. For a list, return that of each item."""
     if isinstance(whole, list):
         meter.spend(len(whole) * NODE_BYTES)
         return [_member(meter, each, name) for each in whole]
@@ -83,12 +89,14 @@ def _member(meter: Meter, whole: Any, name: str) -> Any:
 
 
 def _index(_: Meter, whole: Any, key: Any) -> Any:
+    """Evaluate `whole[key]`, for a map or a list."""
     if isinstance(whole, dict):
         return whole[_exactly(str, key)]
     return _exactly(list, whole)[_exactly(int, key)]
 
 
 def _map(_: Meter, *keys_and_values: Any) -> dict[str, Any]:
+    """Build a map from alternating keys and values."""
     keys = [_exactly(str, each) for each in keys_and_values[::2]]
     return dict(zip(keys, keys_and_values[1::2], strict=True))
 
@@ -97,12 +105,14 @@ def _map(_: Meter, *keys_and_values: Any) -> dict[str, Any]:
 
 
 def _str(_: Meter, value: Any) -> str:
+    """Convert a scalar to text. Booleans and null are spelt as in JSON."""
     if isinstance(value, dict | list):
         raise WrongType
     return json.dumps(value) if isinstance(value, bool | None) else str(value)
 
 
 def _converted(kind: Callable[[Any], Any], _: Meter, value: Any) -> Any:
+    """Convert a scalar with `int` or `float`. Null gives 0."""
     if isinstance(value, dict | list):
         raise WrongType
     if isinstance(value, str) and len(value) > _DIGITS_MAX:
@@ -117,7 +127,7 @@ def _round(_: Meter, value: Any, digits: Any = 0) -> Any:
 
 
 def _extreme(choose: Callable[[list[Any]], Any], _: Meter, first: Any, second: Any = _NONE_GIVEN) -> Any:
-    """Choose from a list, or from two values."""
+    """Apply `min` or `max` to a list, or to two values. They must be all strings or all numbers."""
     values = _exactly(list, first) if second is _NONE_GIVEN else [first, second]
     if not all(isinstance(each, str) for each in values):
         values = [_number(each) for each in values]
@@ -125,6 +135,7 @@ def _extreme(choose: Callable[[list[Any]], Any], _: Meter, first: Any, second: A
 
 
 def _split(meter: Meter, text: Any, separator: Any = None, count: Any = -1) -> list[str]:
+    """Split a text at a separator, or at white space, at most `count` times."""
     whole = _exactly(str, text)
     pieces_max = len(whole) // 2 if separator is None else whole.count(_exactly(str, separator))
     meter.spend(pieces_max * NODE_BYTES)
@@ -132,7 +143,7 @@ def _split(meter: Meter, text: Any, separator: Any = None, count: Any = -1) -> l
 
 
 def _join(meter: Meter, first: Any, second: Any) -> str:
-    """The separator may come before the list, or after it."""
+    """Join the items of a list into a text. The separator may come before the list, or after it."""
     separator, items = (first, second) if isinstance(first, str) else (second, first)
     meter.spend(len(_exactly(str, separator)) * len(_exactly(list, items)))
     return str(separator).join(_str(meter, each) for each in items)
@@ -145,6 +156,10 @@ def _replace(meter: Meter, text: Any, old: Any, new: Any) -> str:
 
 
 def _substring(_: Meter, text: Any, start: Any, length: Any = -1) -> str:
+    """Return `length` characters from `start` on.
+
+    A negative start counts from the end; a negative length takes the rest.
+    """
     whole = _exactly(str, text)
     first = start + len(whole) if _exactly(int, start) < 0 else start
     count = len(whole) if _exactly(int, length) < 0 else length
@@ -161,6 +176,7 @@ def _len(_: Meter, value: Any) -> int:
 
 
 def _range(meter: Meter, first: Any, stop: Any = _NONE_GIVEN, step: Any = 1) -> list[int]:
+    """Return the list of `range(stop)` or `range(first, stop, step)`."""
     bounds = (0, first) if stop is _NONE_GIVEN else (first, stop)
     numbers = range(*(_exactly(int, each) for each in (*bounds, step)))
     meter.spend(len(numbers) * NODE_BYTES)
@@ -168,6 +184,8 @@ def _range(meter: Meter, first: Any, stop: Any = _NONE_GIVEN, step: Any = 1) -> 
 
 
 def _sum(meter: Meter, items: Any, initial: Any = _NONE_GIVEN) -> Any:
+    """Add up the items of a list with `+`, beginning with `initial` if it is given."""
+
     def add(total: Any, item: Any) -> Any:
         meter.spend(len(total) * 8 if isinstance(total, str | list | dict) else 0)
         return _add(meter, total, item)
@@ -177,18 +195,21 @@ def _sum(meter: Meter, items: Any, initial: Any = _NONE_GIVEN) -> Any:
 
 
 def _end_item(index: int, _: Meter, items: Any, default: Any = _NONE_GIVEN) -> Any:
+    """Return the first (`index` 0) or last (-1) item of a list, or `default` if it is empty."""
     if not _exactly(list, items) and default is not _NONE_GIVEN:
         return default
     return items[index]
 
 
 def _count(value: Any) -> int:
+    """Return the value, which must be a whole number that is not negative."""
     if _exactly(int, value) < 0:
         raise ValueError
     return int(value)
 
 
 def _flatten(meter: Meter, items: Any) -> list[Any]:
+    """Return the items of a list and of the lists within it, at any depth, as one list."""
     found = []
     for each in _exactly(list, items):
         found += _flatten(meter, each) if isinstance(each, list) else [each]
@@ -196,6 +217,7 @@ def _flatten(meter: Meter, items: Any) -> list[Any]:
 
 
 def _distinct(_: Meter, items: Any) -> list[Any]:
+    """Return the items of a list without repetitions, in their order."""
     found: dict[str, Any] = {}
     for each in _exactly(list, items):
         found.setdefault(comparison_key(each), each)
@@ -203,6 +225,7 @@ def _distinct(_: Meter, items: Any) -> list[Any]:
 
 
 def _order_by(meter: Meter, items: Any, key: Lambda) -> list[Any]:
+    """Sort a list by a key. The keys must be all strings or all numbers."""
     keys = [key(each) for each in _exactly(list, items)]
     meter.weigh(keys)
     if not all(isinstance(each, str) for each in keys):

@@ -49,7 +49,10 @@ class Constant:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """`name` is a function, an operator, or one of `$`, `.`, `[]`, `[list]` and `{}`."""
+    """A node that applies something to arguments.
+
+    `name` is a function, an operator, or one of `$`, `.`, `[]`, `[list]` and `{}`.
+    """
 
     name: str
     arguments: tuple[Node, ...]
@@ -66,7 +69,7 @@ class _Token(NamedTuple):
 
 
 def parse(text: str, meter: Meter) -> Node:
-    """Raises BadProperty."""
+    """Parse an expression into its tree. Raises BadProperty."""
     if len(text) > CHARS_MAX:
         raise TooLarge(f"an expression can have {CHARS_MAX:,} characters; pass long values as data", "expression")
     meter.spend(len(text) * NODE_BYTES // 2)
@@ -74,6 +77,7 @@ def parse(text: str, meter: Meter) -> Node:
 
 
 def _call(name: str, *arguments: Node) -> Call:
+    """Make the node of a call. Raises TooLarge if the tree becomes too deep."""
     depth = 1 + max((each.depth for each in arguments), default=0)
     if depth > DEPTH_MAX:
         raise _too_deep()
@@ -81,10 +85,12 @@ def _call(name: str, *arguments: Node) -> Call:
 
 
 def _too_deep() -> TooLarge:
+    """Make the error for an expression with too many levels."""
     return TooLarge(f"the expression has more than {DEPTH_MAX} levels of operators and calls; split it", "expression")
 
 
 def _unescaped(literal: str) -> str:
+    """Return the value of a string literal: without its quotes, and with escapes decoded unless it is in backticks."""
     content = literal[1:-1]
     if literal[0] == "`":
         return content
@@ -92,12 +98,13 @@ def _unescaped(literal: str) -> str:
 
 
 def _character(escape: re.Match[str]) -> str:
+    """Return the character that a backslash escape stands for."""
     digits = escape[0][1:]
     return chr(int(digits, 8)) if digits.isdigit() else escape[0].encode().decode("unicode-escape")
 
 
 class _Parser:
-    """Climbs by precedence. `_next` is the first token that has not been taken."""
+    """A parser by precedence climbing. `_next` is the first token that has not been taken."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -106,35 +113,42 @@ class _Parser:
         self._next = self._scan()
 
     def whole(self) -> Node:
+        """Parse the whole text as one expression."""
         node = self._expression(0)
         if self._next.kind != "end":
             raise self._unexpected(self._next.position)
         return node
 
     def _scan(self) -> _Token:
+        """Read the token after the last one that was read. Raises BadProperty if there is no valid one."""
         match = _TOKEN.match(self._text, self._end)
         if match is None:
-            raise self._unexpected(len(self._text) - len(self._text[self._end :].lstrip()))
+            rest = self._text[self._end :].lstrip()
+            raise self._unexpected(len(self._text) - len(rest))
         self._end = match.end()
         kind = str(match.lastgroup)
         return _Token(kind, match[kind], match.start(kind))
 
     def _take(self) -> _Token:
+        """Consume and return the next token."""
         token = self._next
         self._next = self._scan()
         return token
 
     def _takes(self, sign: str) -> bool:
+        """Consume the next token if it is this sign, and return whether it was."""
         is_next = self._next.text == sign
         if is_next:
             self._take()
         return is_next
 
     def _require(self, sign: str) -> None:
+        """Consume the next token, which must be this sign. Raises BadProperty."""
         if not self._takes(sign):
             raise self._unexpected(self._next.position)
 
     def _unexpected(self, position: int) -> BadProperty:
+        """Make the syntax error for a position in the text."""
         if position >= len(self._text):
             return BadProperty("the expression ends too early; check its brackets and operators", "expression")
         advice = character_advice(self._text[position]) or "it is a mistake, or a part of YAQL that is not supported"
@@ -158,6 +172,7 @@ class _Parser:
         return node
 
     def _operand(self) -> Node:
+        """Parse a constant, `$`, a function call, a list, a map, or an expression in parentheses."""
         token = self._take()
         match token.kind, token.text:
             case "number", digits:
@@ -181,6 +196,7 @@ class _Parser:
         raise self._unexpected(token.position)
 
     def _with_suffixes(self, node: Node) -> Node:
+        """Parse the indexes, members and method calls that follow an operand, and apply them to it."""
         while True:
             if self._takes("["):
                 node = _call("[]", node, *self._list("]"))
