@@ -67,6 +67,8 @@ _GNOCCHI: Final = {
 
 
 class _Alarm(ResourceType):
+    """What the alarm types share. A subclass names its Aodh type, and says how its properties become the rule."""
+
     alarm_type: str
     properties: Mapping[str, Property]
     property_of: Mapping[str, str] = {}
@@ -75,10 +77,12 @@ class _Alarm(ResourceType):
     """Valid values for the properties that often come from other resources, so that all others can be validated."""
 
     def rule(self, properties: Values) -> dict[str, Any]:
+        """Return the fields of the alarm's rule: the properties that not all alarms have, under Aodh's names."""
         field_of = {name: field for field, name in self.property_of.items()}
         return {field_of.get(name, name): value for name, value in properties.items() if name not in _COMMON}
 
     def validate(self, properties: Values) -> None:
+        """Check the actions' URLs, and the settings as far as they are known. Raises BadProperty."""
         for key in ACTION_LISTS.values():
             for index, url in _known_urls(properties[key]).items():
                 try:
@@ -91,22 +95,28 @@ class _Alarm(ResourceType):
             self._settings(known)
 
     def _settings(self, properties: Values) -> dict[str, Any]:
+        """Turn the properties into an alarm's checked settings. Raises BadProperty, with the path of the property."""
         common = {key: properties[key] for key in _COMMON}
         urls = {key: list(_known_urls(properties[key]).values()) for key in ACTION_LISTS.values()}
         try:
             return checked_settings({"type": self.alarm_type, "rule": self.rule(properties), **common, **urls})
         except BadSetting as error:
-            field, *rest = error.path[error.path[0] == "rule" :]
+            path = error.path[1:] if error.path[0] == "rule" else error.path
+            field, *rest = path
             raise BadProperty(error.problem, self.property_of.get(str(field), field), *rest) from None
 
     async def _resolved(self, step: Step) -> dict[str, Any]:
-        """The settings with ids in place of names. They are saved, for `observe` to compare with."""
-        refers = {key: each.refers_to for key, each in self.properties.items() if each.refers_to}
-        ids = {key: await resolve(step, constraint, step.properties[key]) for key, constraint in refers.items()}
-        await step.save(settings=(settings := self._settings({**step.properties, **ids})))
+        """Return the alarm's settings with ids in place of names. They are saved, for `observe` to compare with."""
+        properties = dict(step.properties)
+        for key, each in self.properties.items():
+            if each.refers_to:
+                properties[key] = await resolve(step, each.refers_to, step.properties[key])
+        settings = self._settings(properties)
+        await step.save(settings=settings)
         return settings
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Check that the cloud allows the new actions, and count a new alarm toward its quota."""
         for key in ACTION_LISTS.values():
             kept = (old and old.properties[key]) or ()
             urls = tuple(url for url in _known_urls(properties[key]).values() if url not in kept)
@@ -123,7 +133,8 @@ class _Alarm(ResourceType):
         return Outcome()
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
-        await step.ask(UpdateAlarm(step.id, step.project, await self._resolved(step)))
+        settings = await self._resolved(step)
+        await step.ask(UpdateAlarm(step.id, step.project, settings))
         return Outcome()
 
     async def delete(self, step: Step) -> None:
@@ -131,30 +142,40 @@ class _Alarm(ResourceType):
             await or_none(step.ask(DeleteAlarm(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
-        if not (found := await resource.ask(ListAlarms(resource.project, resource.id))):
+        """Read the alarm, and compare it with the settings that the stack last saved. None if it is gone."""
+        found = await resource.ask(ListAlarms(resource.project, resource.id))
+        if not found:
             return None
-        if not (wanted := resource.data.get("settings")):
+        wanted = resource.data.get("settings")
+        if not wanted:
             return last
         actual = settings_of(found[0].record, found[0].actions)
-        differing = differences(wanted | wanted["rule"], dict.fromkeys(wanted["rule"]) | actual | actual["rule"])
+        flat_wanted = wanted | wanted["rule"]
+        flat_actual = dict.fromkeys(wanted["rule"]) | actual | actual["rule"]
+        differing = differences(flat_wanted, flat_actual)
         by_property = {self.property_of.get(key, key): text for key, text in differing.items()}
         by_property |= {key: "it has other actions" for key in ACTION_LISTS.values() if key in differing}
         return Outcome(differences={key: text for key, text in by_property.items() if key in self.properties})
 
     async def suspend(self, step: Step) -> None:
+        """Disable the alarm."""
         await self._enable(step, False)
 
     async def resume(self, step: Step) -> None:
+        """Enable the alarm again, unless the template disables it."""
         await self._enable(step, step.properties["enabled"])
 
     async def _enable(self, step: Step, enabled: bool) -> None:
+        """Enable or disable the alarm. The saved settings follow, so that a check reports no difference."""
         await step.save(settings={**step.data["settings"], "enabled": enabled})
         await step.ask(UpdateAlarm(step.id, step.project, {"enabled": enabled}))
 
 
 def _known_urls(urls: object) -> dict[int, str]:
-    """By index. An empty item is no action, as in Heat."""
-    return {i: url for i, url in enumerate(urls) if url and isinstance(url, str)} if isinstance(urls, list) else {}
+    """Return the known URLs in a list of actions, by index. An empty item is no action, as in Heat."""
+    if not isinstance(urls, list):
+        return {}
+    return {index: url for index, url in enumerate(urls) if url and isinstance(url, str)}
 
 
 class ServerAlarm(_Alarm):
@@ -185,6 +206,7 @@ class GroupAlarm(_Alarm):
     stand_ins = {"query": "{}"}
 
     def rule(self, properties: Values) -> dict[str, Any]:
+        """Return the fields of the rule, with the query as JSON text."""
         query = properties["query"]
         return super().rule(properties) | {"query": query if isinstance(query, str) else json.dumps(query)}
 
@@ -212,18 +234,26 @@ class MeterAlarm(_Alarm):
     stand_ins = {"matching_metadata": None, "query": None}
 
     def rule(self, properties: Values) -> dict[str, Any]:
+        """Translate Ceilometer's properties into the rule of a group alarm, with one query for all conditions."""
         rule = super().rule(properties)
-        terms = [{"=": {_metering(key): str(value)}} for key, value in (rule.pop("matching_metadata") or {}).items()]
+        metadata = rule.pop("matching_metadata") or {}
+        terms = [{"=": {_metering(key): str(value)}} for key, value in metadata.items()]
         for index, each in enumerate(rule["query"] or ()):
             if each["type"] not in (None, "string"):
                 raise BadProperty("servers are matched by text; use string", "query", index, "type")
-            field = "id" if each["field"] in ("resource", "resource_id") else each["field"]
-            terms.append({each["op"]: {_metering(field) if field.startswith("metadata.") else field: each["value"]}})
+            field = each["field"]
+            if field in ("resource", "resource_id"):
+                field = "id"
+            elif field.startswith("metadata."):
+                field = _metering(field)
+            terms.append({each["op"]: {field: each["value"]}})
         method = rule["aggregation_method"].replace("avg", "mean")
-        return rule | {"aggregation_method": method, "query": json.dumps({"and": terms} if terms else {})}
+        query = {"and": terms} if terms else {}
+        return rule | {"aggregation_method": method, "query": json.dumps(query)}
 
 
 def _metering(key: str) -> str:
+    """Turn any of Ceilometer's spellings of a metadata key into the query field `metadata.metering.KEY`."""
     return re.sub(r"^(metadata\.)?(user_metadata\.|metering\.)?", "metadata.metering.", key)
 
 

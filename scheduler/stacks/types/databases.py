@@ -32,7 +32,7 @@ from scheduler.requests.databases import (
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
-from scheduler.stacks.types.compute.steps import GIB, checked, entries, known
+from scheduler.stacks.types.compute.steps import GIB, checked, entries, known, whole_gib
 from scheduler.stacks.types.lookups import ANY_ZONE, TASK_WAIT_S, differences, or_none, resolve, shown_name
 from scheduler.stacks.types.network.ports import port_draft
 
@@ -88,10 +88,13 @@ class Instance(ResourceType):
     changes_attributes = {"name": ("hostname",)}
 
     def validate(self, properties: Values) -> None:
+        """Check that there is one network and no replica, and that the databases and users fit. Raises BadProperty."""
         for name in ("replica_of", "replica_count"):
             if properties[name]:
                 raise BadProperty(f"there are no replicas: remove `{name}`", name)
-        if len(known(properties["networks"]) or ()) > 1 or not (properties["networks"] or properties["restore_point"]):
+        has_several_networks = len(known(properties["networks"]) or ()) > 1
+        has_a_network = properties["networks"] or properties["restore_point"]
+        if has_several_networks or not has_a_network:
             raise BadProperty("an instance is on one network: give `networks` one item", "networks")
         for index, each in entries(properties, "networks"):
             if each["port"] or not each["network"]:
@@ -101,14 +104,21 @@ class Instance(ResourceType):
             if len(set(names)) < len(names):
                 raise BadProperty(f"two {name} have the same name", name)
         if not properties["restore_point"] and not first_unknown(properties["databases"]):
+            declared = _by_name(properties, "databases").keys()
             for index, user in entries(properties, "users"):
-                if set(filter(known, known(user["databases"]) or ())) - _by_name(properties, "databases").keys():
+                used = {each for each in known(user["databases"]) or () if known(each)}
+                if used - declared:
                     raise BadProperty("each database of a user must be in `databases`", "users", index, "databases")
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        """Return the key of the subnets on the instance's network."""
         return [("subnet on", each["network"]) for _, each in entries(properties, "networks")]
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
+        """Return the properties that force a replacement.
+
+        Without one, a changed encoding or collation raises BadProperty.
+        """
         if causes := super().replacing(old, new, changed):
             return causes
         before = _by_name(old, "databases")
@@ -118,16 +128,26 @@ class Instance(ResourceType):
         return causes
 
     def effect(self, new: Values, changed: Set[str], *, is_replaced: bool) -> str:
+        """Return a plan's warning that a new flavor restarts the instance, or an empty string."""
         return "it restarts" if "flavor" in changed and not is_replaced else ""
 
     def data_dropped(self, old: Values, new: Values, secret: Collection[str]) -> str:
-        return " and ".join(f"the database {MASK if 'databases' in secret else name}" for name in _dropped(old, new))
+        """Describe the databases that an update would drop. Their names are masked if they come from a secret."""
+        names = _dropped(old, new)
+        if "databases" in secret:
+            names = [MASK for _ in names]
+        return " and ".join(f"the database {name}" for name in names)
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Return the quotas and the room that a new instance takes.
+
+        Raises BadProperty for a missing image or a smaller disk.
+        """
         given = {name: known(each) for name, each in properties.items()}
         size_bytes = (given["size"] or 0) * GIB
         if old is not None:
-            if (details := await _details(old)) and (refusal := _shrinking(details.record, old.properties, given)):
+            details = await _details(old)
+            if details and (refusal := _shrinking(details.record, old.properties, given)):
                 raise BadProperty(refusal, "size")
             return Demand()
         stores = await preview.ask(ListDatastores())
@@ -145,9 +165,11 @@ class Instance(ResourceType):
             disk_bytes=ROOT_BYTES,
         )
         counts = dict.fromkeys(("databases", "ports", "security_groups"), 1)
-        return Demand(counts, await checked(preview, need) if need.flavor else ())
+        needs = await checked(preview, need) if need.flavor else ()
+        return Demand(counts, needs)
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the port of a new instance for a plan."""
         if old is not None:  # another network replaces it
             return ()
         drafts = [
@@ -157,12 +179,14 @@ class Instance(ResourceType):
         return drafts or [PortDraft(preview.key, is_certain=False)]
 
     async def data_at_risk(self, resource: Resource) -> str:
+        """Describe the instance if it may hold data. Else return an empty string."""
         details = await _details(resource)
         if details is None or not details.record.may_have_data or details.record.state is DatabaseState.DELETING:
             return ""
         return f"database instance {shown_name(details.record)}"
 
     async def create(self, step: Step) -> Outcome:
+        """Create or restore the instance, and wait until it runs with its databases and users."""
         given = step.properties
         nic: Values = next(iter(given["networks"]), {})
         request = CreateDatabase(
@@ -190,34 +214,41 @@ class Instance(ResourceType):
         return _outcome(step, details)
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
-        given, record = step.properties, (await _settled(step)).record
+        """Apply the changes to databases, users, name, flavor and size, and wait until they have ended."""
+        given = step.properties
+        record = (await _settled(step)).record
         if not step.is_rollback and (refusal := _shrinking(record, old, given)):
             raise ResourceFailed(refusal)
         if changed & {"databases", "users"}:
             await _change_contents(step, old)
-        if "name" in changed and shown_name(record) != (name := given["name"] or step.default_name):
+        name = given["name"] or step.default_name
+        if "name" in changed and shown_name(record) != name:
             await step.ask(UpdateDatabase(step.id, step.project, name, any_name=True))
         if changed & {"flavor", "size"}:
             await _resize(step)
         return _outcome(step, await _settled(step))
 
     async def delete(self, step: Step) -> None:
+        """Delete the instance, and wait until it is gone."""
+
         async def is_gone() -> bool | None:
-            return await _details(step) is None or None
+            return True if await _details(step) is None else None
 
         if not await is_gone():
             await or_none(step.ask(DeleteDatabase(step.id, step.project)))
             await step.until(is_gone)
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Read the instance, and report its failure, or a differing name, flavor or size. None if it is gone."""
         details = await _details(resource)
         if details is None or details.record.state is DatabaseState.DELETING:
             return None
-        record, wanted = details.record, resource.properties
+        record = details.record
+        wanted = resource.properties
         actual = {
             "name": shown_name(record),
             "flavor": details.flavor_id if wanted.get("flavor") == details.flavor_id else record.flavor,
-            "size": -(-record.size_bytes // GIB),
+            "size": whole_gib(record.size_bytes),
         }
         found = differences({**wanted, "name": wanted.get("name") or None}, actual)
         fault = record.fault if record.state is DatabaseState.ERROR else ""
@@ -225,27 +256,32 @@ class Instance(ResourceType):
 
 
 def _by_name(properties: Values, name: str) -> dict[str, Values]:
+    """Return the known items of the property `databases` or `users`, by their names."""
     return {each["name"]: each for _, each in entries(properties, name)}
 
 
 def _dropped(old: Values, new: Values) -> list[str]:
+    """Return the names of the databases that are in the old properties, but not in the new ones."""
     return sorted(_by_name(old, "databases").keys() - _by_name(new, "databases").keys())
 
 
 def _database(given: Values) -> LogicalDatabase:
+    """Turn an item of the property `databases` into its form in requests."""
     return LogicalDatabase(given["name"], given["character_set"] or "", given["collate"] or "")
 
 
 def _user(given: Values) -> NewUser:
+    """Turn an item of the property `users` into its form in requests."""
     return NewUser(given["name"], given["password"], tuple(given["databases"]))
 
 
 async def _details(resource: Resource) -> DatabaseDetails | None:
+    """Return the details of a resource's instance, or None if it is gone."""
     return next(iter(await resource.ask(ListDatabases(resource.project, resource.id))), None)
 
 
 async def _settled(step: Step) -> DatabaseDetails:
-    """The instance once its last change has ended. Raises ResourceFailed if its creation has failed."""
+    """Wait until the instance's last change has ended, and return it. Raises ResourceFailed if its creation has failed."""
 
     async def poll() -> DatabaseDetails | None:
         details = await step.ask(ShowDatabase(step.id, step.project, TASK_WAIT_S))
@@ -258,56 +294,80 @@ async def _settled(step: Step) -> DatabaseDetails:
 
 
 def _shrinking(record: DatabaseRecord, old: Values, new: Values) -> str:
-    """The refusal, if the template lowers the size. A disk that has grown outside the stack just stays larger."""
+    """Return a refusal if the template lowers the size below the disk's, else an empty string.
+
+    A disk that has grown outside the stack just stays larger.
+    """
     if new["size"] and new["size"] != old["size"] and new["size"] * GIB < record.size_bytes:
-        return f"its disk of {-(-record.size_bytes // GIB)} GiB can't shrink: keep its size"
+        return f"its disk of {whole_gib(record.size_bytes)} GiB can't shrink: keep its size"
     return ""
 
 
 async def _resize(step: Step) -> None:
-    flavor_id, size_bytes = await resolve(step, "nova.flavor", step.properties["flavor"]), step.properties["size"] * GIB
+    """Give the instance its wanted flavor and disk size, and wait for that. Raises ResourceFailed if it lacks them then."""
+    flavor_id = await resolve(step, "nova.flavor", step.properties["flavor"])
+    size_bytes = step.properties["size"] * GIB
 
     def lacking(details: DatabaseDetails) -> tuple[str, int]:
-        return flavor_id * (details.flavor_id != flavor_id), size_bytes * (details.record.size_bytes < size_bytes)
+        """Return the flavor and the size to ask for. Each is empty or 0 if the instance has it."""
+        new_flavor_id = flavor_id if details.flavor_id != flavor_id else ""
+        new_size_bytes = size_bytes if details.record.size_bytes < size_bytes else 0
+        return new_flavor_id, new_size_bytes
 
-    if any(change := lacking(await _settled(step))):
-        await step.ask(ResizeDatabase(step.id, step.project, *change))
-        if any(lacking(details := await _settled(step))):
-            raise ResourceFailed(details.record.fault or "it was resized outside the stack meanwhile")
+    change = lacking(await _settled(step))
+    if not any(change):
+        return
+    await step.ask(ResizeDatabase(step.id, step.project, *change))
+    details = await _settled(step)
+    if any(lacking(details)):
+        raise ResourceFailed(details.record.fault or "it was resized outside the stack meanwhile")
 
 
 async def _change_contents(step: Step, old: Values) -> None:
-    """Users, databases and rights that no template has named stay as they are."""
-    target, wanted = (step.id, step.project), _by_name(step.properties, "databases")
+    """Add the missing databases, update the users, and drop the databases that have left the template.
+
+    A rollback drops none. Users, databases and rights that no template has named stay as they are.
+    """
+    target = (step.id, step.project)
+    wanted = _by_name(step.properties, "databases")
     present = {each.name for each in await step.ask(contents.ListLogicalDatabases(*target))}
     if added := tuple(_database(each) for name, each in wanted.items() if name not in present):
         await step.ask(contents.AddLogicalDatabases(*target, added))
     await _change_users(step, old)
-    for name in () if step.is_rollback else _dropped(old, step.properties):
-        await or_none(step.ask(contents.DeleteLogicalDatabase(*target, name)))
+    if not step.is_rollback:
+        for name in _dropped(old, step.properties):
+            await or_none(step.ask(contents.DeleteLogicalDatabase(*target, name)))
 
 
 async def _change_users(step: Step, old: Values) -> None:
-    """The rights that it may give are saved first, so that a rollback takes them back."""
-    target, wanted = (step.id, step.project), _by_name(step.properties, "users")
+    """Add, update and delete database users, so that they have the passwords and rights of the template.
+
+    The rights that it may give are saved first, so that a rollback takes them back.
+    """
+    target = (step.id, step.project)
+    wanted = _by_name(step.properties, "users")
     ours: dict[str, list[str]] = dict(step.data.get("rights", {}))
     for each in (*old["users"], *wanted.values()):
         ours[each["name"]] = sorted({*ours.get(each["name"], ()), *each["databases"]})
     await step.save(rights=ours)
     present = {each.name: set(each.databases) for each in await step.ask(contents.ListDatabaseUsers(*target))}
     for user in map(_user, wanted.values()):
-        if (has := present.get(user.name)) is None:
+        has = present.get(user.name)
+        if has is None:
             await step.ask(contents.AddDatabaseUsers(*target, (user,)))
             continue
-        granted, revoked = {*user.databases} - has, has & {*ours[user.name]} - {*user.databases}
+        granted = set(user.databases) - has
+        revoked = (has & set(ours[user.name])) - set(user.databases)
         rights = tuple(sorted(granted)), tuple(sorted(revoked))
         await step.ask(contents.UpdateDatabaseUser(*target, user.name, user.password, "", *rights))
-    for name in sorted(present.keys() & ours.keys() - wanted.keys()):
+    unwanted = (present.keys() & ours.keys()) - wanted.keys()
+    for name in sorted(unwanted):
         await step.ask(contents.DeleteDatabaseUser(*target, name))
     await step.save(rights={})
 
 
 def _outcome(resource: Resource, details: DatabaseDetails) -> Outcome:
+    """Return an instance's attributes: its host name, and its URL in Trove's API."""
     path = f"/database/v1.0/{quote(resource.project, '')}/instances/{details.record.id}"
     return Outcome({"hostname": details.host_name or details.address, "href": resource.service_url + path})
 

@@ -99,21 +99,29 @@ KINDS: Final = {
 
 
 async def resolve(cloud: Cloud, constraint: str, name: str | None) -> str:
-    """The id of what `find` finds. Empty for no name."""
+    """Return the id of the resource with this name or id, of the kind that the constraint names. Empty for no name.
+
+    Raises ServiceError, as `find` does.
+    """
     return str((await find(cloud, constraint, name)).id) if name else ""
 
 
 async def find(cloud: Cloud, constraint: str, name: str) -> Any:
-    """The record of that name or id. Raises ServiceError: NOT_FOUND, or CONFLICT if several have the name."""
+    """Return the record with this name or id, of the kind that a constraint such as `nova.flavor` names.
+
+    Raises ServiceError: NOT_FOUND, or CONFLICT if several have the name.
+    """
     kind = KINDS[constraint]
-    for id_ in (name, "") if UUID.fullmatch(name) else ("",):
-        answer = await or_none(cloud.ask(kind.request(cloud.project, id_))) or ()
-        records = [each for item in (answer if isinstance(answer, tuple) else [answer]) for each in kind.records(item)]
-        if by_id := [each for each in records if each.id == name]:
-            return by_id[0]
+    filters = (name, "") if UUID.fullmatch(name) else ("",)
+    for id_ in filters:
+        records = await _records(cloud, kind, id_)
+        for each in records:
+            if each.id == name:
+                return each
     named = [each for each in records if name in (each.name, shown_name(each))]
-    owned = ([each for each in named if getattr(each, "project", "") == owner] for owner in (cloud.project, ""))
-    best = next(filter(None, owned), named)
+    own = [each for each in named if getattr(each, "project", "") == cloud.project]
+    public = [each for each in named if getattr(each, "project", "") == ""]
+    best = own or public or named
     if not best:
         raise ServiceError(ErrorKind.NOT_FOUND, f"there is no {kind.noun} {short(name)!r}{_advice(name, records)}")
     if len(best) > 1:
@@ -122,12 +130,21 @@ async def find(cloud: Cloud, constraint: str, name: str) -> Any:
     return best[0]
 
 
+async def _records(cloud: Cloud, kind: LookupTarget, id_: str) -> list[Any]:
+    """List the records of a kind that the project can use. An id narrows the list where the service can filter by it."""
+    answer = await or_none(cloud.ask(kind.request(cloud.project, id_))) or ()
+    items = answer if isinstance(answer, tuple) else [answer]
+    return [each for item in items for each in kind.records(item)]
+
+
 def shown_name(record: Any) -> str:
-    """The name in OpenStack's APIs."""
-    return str(record.name if getattr(record, "display_name", None) is None else record.display_name)
+    """Return the name that OpenStack's APIs show for a record: its display name if it has one, else its own."""
+    display_name = getattr(record, "display_name", None)
+    return str(record.name if display_name is None else display_name)
 
 
 def _advice(name: str, records: Iterable[Any]) -> str:
+    """Return the end of a message about an unknown name: a similar name, or the few that exist. It may be empty."""
     names = [] if UUID.fullmatch(name) else sorted({shown_name(each) for each in records} - {""})
     if near := difflib.get_close_matches(short(name), names, n=1):
         return f"; did you mean {near[0]!r}?"
@@ -145,7 +162,7 @@ def ignoring(*kinds: ErrorKind) -> Iterator[None]:
 
 
 async def or_none(work: Awaitable[T]) -> T | None:
-    """None instead of NOT_FOUND."""
+    """Await the work and return its result, or None if the service answers NOT_FOUND."""
     try:
         return await work
     except ServiceError as error:
@@ -155,7 +172,7 @@ async def or_none(work: Awaitable[T]) -> T | None:
 
 
 async def ask_patiently(step: Step, request: Request[T], cause: type[Exception]) -> T:
-    """Repeat a request for PATIENCE_S while it is refused for this cause."""
+    """Send a request, and repeat it for up to PATIENCE_S while it is refused with an error of the class `cause`."""
     deadline_s = step.now_s() + PATIENCE_S
 
     async def attempt() -> T | None:
@@ -179,17 +196,34 @@ async def finish(cloud: Cloud, task_id: int | None) -> None:
             return
 
 
+async def run(cloud: Cloud, request: Request[Any]) -> None:
+    """Send a request, and wait for its task. Raises ResourceFailed."""
+    answer = await cloud.ask(request)
+    await finish(cloud, answer.task_id)
+
+
 def differences(wanted: Values, actual: Values) -> dict[str, str]:
-    """For `Outcome.differences`: the keys of `actual` that are wanted otherwise. None wants nothing; sets have no order."""
-    texts = ((key, _text(each), _text(wanted[key])) for key, each in actual.items() if wanted.get(key) is not None)
-    return {key: f"it is {found} instead of {expected}" for key, found, expected in texts if found != expected}
+    """Return a sentence for each key of `actual` whose value is not the wanted one, for `Outcome.differences`.
+
+    A wanted value of None accepts anything. Sets have no order.
+    """
+    found = {}
+    for key, value in actual.items():
+        if wanted.get(key) is None:
+            continue
+        actual_text = _text(value)
+        wanted_text = _text(wanted[key])
+        if actual_text != wanted_text:
+            found[key] = f"it is {actual_text} instead of {wanted_text}"
+    return found
 
 
 def _text(value: object) -> str:
+    """Return a value as JSON, with its keys and sets sorted, so that equal values give equal texts."""
     return json.dumps(value, sort_keys=True, ensure_ascii=False, default=sorted)
 
 
 def check_not_retained(step: Step) -> None:
-    """Before a resource makes way for its replacement. Raises ResourceFailed."""
+    """Raise ResourceFailed if the deletion policy is Retain. Call it before a resource makes way for its replacement."""
     if step.deletion_policy == "Retain":
         raise ResourceFailed("it is retained, and its replacement can't exist beside it; remove Retain first")

@@ -48,7 +48,8 @@ class Bucket(BucketType):
     """A bucket for S3 and Swift. `get_resource` gives its name."""
 
     name = "Ringstead::Bucket"
-    for_s3, purge_property = True, "purge_on_delete"
+    for_s3 = True
+    purge_property = "purge_on_delete"
     # They are set in this order: a lock needs versions, and a policy may deny what follows it.
     properties = {
         "name": Property("string", "Its name, which no project must have yet."),
@@ -96,28 +97,36 @@ class Bucket(BucketType):
     changes_attributes = dict.fromkeys(properties, ("object_count", "size_bytes"))
 
     def validate(self, properties: Values) -> None:
-        name, rules = properties["name"], properties["lifecycle"]
+        """Check the name, that a lock has versions, and that each lifecycle rule has an action. Raises BadProperty."""
+        name = properties["name"]
+        rules = properties["lifecycle"]
         if name and isinstance(name, str) and not re.fullmatch(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]", name):
             raise BadProperty("use 3 to 63 lower-case letters and digits, with hyphens or dots between them", "name")
         if isinstance(properties["object_lock"], dict) and properties["versioning"] is False:
             raise BadProperty("object_lock needs versions; remove `versioning: false`", "versioning")
-        for index, rule in enumerate(rules if isinstance(rules, list) else ()):
+        if not isinstance(rules, list):
+            return
+        for index, rule in enumerate(rules):
             if isinstance(rule, dict) and not any(rule[each] for each in _ACTIONS):
                 raise BadProperty(f"a rule needs {' or '.join(_ACTIONS)}", "lifecycle", index)
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
+        """Return the properties that force a replacement. Raises BadProperty if an update would remove `object_lock`."""
         if "name" not in changed and old.get("object_lock") and not new["object_lock"]:
             raise BadProperty("object_lock can't be removed; write `object_lock: {}` to stop locking new versions")
         return super().replacing(old, new, changed)
 
     def settings(self, key: str, properties: Values, name: str) -> Values:
+        """Return the S3 documents or quota headers that the property `key` decides. None removes a setting."""
         value = properties[key]
         match key:
             case "versioning":
-                return {key: {"Status": "Enabled"} if value or properties["object_lock"] else None}
+                has_versions = value or properties["object_lock"]
+                return {key: {"Status": "Enabled"} if has_versions else None}
             case "object_lock" if value:
-                rule = {"Rule": {"DefaultRetention": {"Mode": value["mode"], "Days": str(value["days"])}}}
-                lock = {"ObjectLockEnabled": "Enabled", **(rule if value["days"] else {})}
+                lock: dict[str, Any] = {"ObjectLockEnabled": "Enabled"}
+                if value["days"]:
+                    lock["Rule"] = {"DefaultRetention": {"Mode": value["mode"], "Days": str(value["days"])}}
                 return {"versioning": {"Status": "Enabled"}, key: lock}
             case "policy" | "public_read":
                 return {"policy": _policy(properties, name)}
@@ -125,39 +134,56 @@ class Bucket(BucketType):
                 return {"x-container-meta-quota-bytes": None if value is None else str(round(value * (1 << 30)))}
             case "quota_objects":
                 return {"x-container-meta-quota-count": None if value is None else str(value)}
-        return {key: _DOCUMENTS[key](value) if value else None} if key in _DOCUMENTS else {}
+        if key not in _DOCUMENTS:
+            return {}
+        return {key: _DOCUMENTS[key](value) if value else None}
 
     def describe(self, name: str, project: str, details: BucketDetails) -> Values:
+        """Return the bucket's attributes: its name, ARN, URL, endpoint, region and totals."""
         own = {"name": name, "arn": f"arn:aws:s3:::{name}", "url": f"{details.endpoint}/{name}"}
         return {key: own[key] if key in own else getattr(details, key) for key in self.attributes}
 
 
 def _policy(properties: Values, name: str) -> Values | None:
-    policy: dict[str, Any] = json.loads(json.dumps(properties["policy"] or {}).replace("%bucket%", name))
+    """Return the bucket's policy: the property `policy`, with a statement for `public_read`. None if it has neither."""
+    text = json.dumps(properties["policy"] or {})
+    policy: dict[str, Any] = json.loads(text.replace("%bucket%", name))
     if properties["public_read"]:
         given = policy.get("Statement", [])
         read = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{name}/*"}
-        policy["Statement"] = [*(given if isinstance(given, list) else [given]), read]
+        statements = given if isinstance(given, list) else [given]
+        policy["Statement"] = [*statements, read]
     return {"Version": "2012-10-17", **policy} if policy else None
 
 
 def _lifecycle_rule(rule: Values) -> Values:
+    """Translate an item of `lifecycle` into a rule of S3's lifecycle document."""
     actions = {action: {unit: str(rule[name])} for name, (action, unit, _) in _ACTIONS.items() if rule[name]}
     return {"Status": "Enabled", "Filter": {"Prefix": rule["prefix"]}, **actions}
 
 
 def _cors_rule(rule: Values) -> Values:
-    pairs = ((element, rule[name]) for element, name in zip(_CORS_ELEMENTS, _CORS_RULE, strict=True))
-    return {element: value if isinstance(value, list) else str(value) for element, value in pairs if value is not None}
+    """Translate an item of `cors` into a rule of S3's CORS document."""
+    found = {}
+    for element, name in zip(_CORS_ELEMENTS, _CORS_RULE, strict=True):
+        value = rule[name]
+        if value is not None:
+            found[element] = value if isinstance(value, list) else str(value)
+    return found
 
 
 def _website(pages: Values) -> Values:
-    error = {"ErrorDocument": {"Key": pages["error"]}} if pages["error"] else {}
-    return {"IndexDocument": {"Suffix": pages["index"]}, **error}
+    """Translate the property `website` into S3's website document."""
+    document = {"IndexDocument": {"Suffix": pages["index"]}}
+    if pages["error"]:
+        document["ErrorDocument"] = {"Key": pages["error"]}
+    return document
 
 
 def _tags(tags: Values) -> Values:
-    return {"TagSet": {"Tag": [{"Key": key, "Value": "" if each is None else str(each)} for key, each in tags.items()]}}
+    """Translate the property `tags` into S3's tagging document."""
+    listed = [{"Key": key, "Value": "" if each is None else str(each)} for key, each in tags.items()]
+    return {"TagSet": {"Tag": listed}}
 
 
 _DOCUMENTS: Final[dict[str, Callable[[Any], Values]]] = {

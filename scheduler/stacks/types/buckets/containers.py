@@ -16,7 +16,9 @@ class Container(BucketType):
     """A Swift container. `get_resource` gives its name."""
 
     name = "OS::Swift::Container"
-    for_s3, purge_property, reveals_properties = False, "PurgeOnDelete", True
+    for_s3 = False
+    purge_property = "PurgeOnDelete"
+    reveals_properties = True
     properties = {
         "name": Property("string", "Its name, which the project must not have yet."),
         "X-Container-Read": Property("string", "Who may read, such as `.r:*` for everybody.", on_change="update"),
@@ -38,17 +40,28 @@ class Container(BucketType):
     changes_attributes = dict.fromkeys(properties, ("ObjectCount", "BytesUsed", "HeadContainer"))
 
     def validate(self, properties: Values) -> None:
+        """Check that the name is one that Swift takes. Raises BadProperty."""
         name = properties["name"]
-        if isinstance(name, str) and ("/" in name or not name.isprintable() or len(name.encode()) > NAME_BYTES_MAX):
+        if not isinstance(name, str):
+            return
+        if "/" in name or not name.isprintable() or len(name.encode()) > NAME_BYTES_MAX:
             raise BadProperty(f"a name has at most {NAME_BYTES_MAX} bytes, and no `/` or control characters", "name")
 
     def settings(self, key: str, properties: Values, name: str) -> Values:
+        """Return the Swift headers that the property `key` decides, with their names in lower case."""
         if key.endswith("-Meta"):
-            items = (properties[key] or {}).items()
-            return {f"{key}-{item}".encode().lower().decode(): str(value) for item, value in items if value is not None}
-        return {key.lower(): properties[key]} if key.startswith("X-") else {}
+            headers = {}
+            for item, value in (properties[key] or {}).items():
+                if value is not None:
+                    header = f"{key}-{item}".encode().lower().decode()  # as bytes, so that only ASCII letters change
+                    headers[header] = str(value)
+            return headers
+        if key.startswith("X-"):
+            return {key.lower(): properties[key]}
+        return {}
 
     def describe(self, name: str, project: str, details: BucketDetails) -> Values:
+        """Return the container's attributes under Heat's names: its URLs, totals and headers."""
         root = f"{details.endpoint}/v1/AUTH_{quote(project)}"
         totals = {
             "x-container-object-count": str(details.object_count),

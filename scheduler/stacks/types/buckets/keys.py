@@ -34,6 +34,7 @@ class BucketKey(ResourceType):
     secret_attributes = ("secret_key",)
 
     async def create(self, step: Step) -> Outcome:
+        """Set the policy of the key's IAM user. Unless a secret is saved already, make a new key and save its secret."""
         # A key whose secret was never saved is of no use, so a repeat replaces it.
         details = await step.ask(PutBucketKey(*_wanted(step), renew="secret_key" not in step.data))
         if details.secret_key:
@@ -41,24 +42,28 @@ class BucketKey(ResourceType):
         return Outcome({**step.data, "user": _user(step)}, step.data["access_key"])
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
-        if not resource.data or (details := await or_none(resource.ask(ShowBucketKey(*_wanted(resource))))) is None:
+        """Check that the key still works and has its policy. None if its user is gone."""
+        if not resource.data:
             return None
-        return Outcome(
-            last.attributes,
-            resource.data["access_key"],
-            differences={} if details.has_policy else {"buckets": "its policy was changed outside the stack"},
-            fault="" if resource.data["access_key"] in details.access_keys else "the key was disabled or deleted",
-        )
+        details = await or_none(resource.ask(ShowBucketKey(*_wanted(resource))))
+        if details is None:
+            return None
+        access_key = resource.data["access_key"]
+        differences = {} if details.has_policy else {"buckets": "its policy was changed outside the stack"}
+        fault = "" if access_key in details.access_keys else "the key was disabled or deleted"
+        return Outcome(last.attributes, access_key, differences=differences, fault=fault)
 
     async def delete(self, step: Step) -> None:
         await step.ask(DeleteBucketKey(_user(step), step.project))
 
 
 def _user(resource: Resource) -> str:
+    """Return the name of the IAM user that owns a resource's key."""
     return f"stack-{resource.id}"
 
 
 def _wanted(resource: Resource) -> tuple[str, str, tuple[str, ...], bool]:
+    """Return the first fields of a request about the key: its user, project and buckets, and whether it may write."""
     properties = resource.properties
     return _user(resource), resource.project, tuple(properties["buckets"]), properties["access"] == "write"
 

@@ -32,6 +32,7 @@ class HostAggregate(ResourceType):
         steps.check_metadata(properties)
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Check that the stack's user is an administrator. An aggregate counts toward no quota."""
         await preview.ask(ListAggregates())  # only an administrator may
         return Demand()
 
@@ -41,8 +42,10 @@ class HostAggregate(ResourceType):
         return await self.update(step, {}, set())
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        """Give the aggregate the name, zone, metadata and hosts of its properties. Hosts leave first, and join last."""
         given = step.properties
-        if (found := await _read(step)) is None:
+        found = await _read(step)
+        if found is None:
             raise ResourceFailed("it was deleted outside the stack")
         present = {host.name for host in found.hosts}
         for name in sorted(present - set(given["hosts"])):
@@ -54,13 +57,16 @@ class HostAggregate(ResourceType):
         return Outcome()
 
     async def delete(self, step: Step) -> None:
+        """Remove the aggregate's hosts, and then delete it."""
         if found := await _read(step):
             for host in found.hosts:
                 await step.ask(SetAggregate(step.id, remove_host=host.id))
             await or_none(step.ask(DeleteAggregate(step.id)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
-        if (found := await _read(resource)) is None:
+        """Read the aggregate, and compare its name, hosts and metadata with the properties. None if it is gone."""
+        found = await _read(resource)
+        if found is None:
             return None
         given = resource.properties
         wanted = {"name": given["name"], "hosts": set(given["hosts"]), "metadata": steps.metadata_of(given)}
@@ -70,7 +76,11 @@ class HostAggregate(ResourceType):
 
 
 async def _read(resource: Resource) -> AggregateDetails | None:
-    return next((each for each in await resource.ask(ListAggregates()) if each.record.id == resource.id), None)
+    """Return the aggregate that has the resource's id, or None."""
+    for each in await resource.ask(ListAggregates()):
+        if each.record.id == resource.id:
+            return each
+    return None
 
 
 TYPES: Final = (HostAggregate(),)

@@ -46,9 +46,10 @@ class BackupSchedule(ResourceType):
     }
 
     def validate(self, properties: Values) -> None:
+        """Check the known properties by the rules for schedules. Raises BadProperty."""
         fields = _fields(properties)
         if first_unknown([properties[name] for name in (*_SOURCES, "tags")]):
-            fields["servers"] = ("planned",)
+            fields["servers"] = ("planned",)  # stands for the sources that are not known yet
         try:
             check_schedule(ScheduleRecord("", "", "", **fields))
         except RequestError as error:
@@ -67,38 +68,49 @@ class BackupSchedule(ResourceType):
         await or_none(step.ask(DeleteSchedule(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Read the schedule, and compare it with the properties and the saved ids of its sources. None if it is gone."""
         for each in await resource.ask(ListSchedules(resource.project)):
             if each.record.id == resource.id:
-                wanted = _fields(resource.properties) | {name: resource.data.get(name) for name in _SOURCES}
-                found = differences(wanted, {name: getattr(each.record, name) for name in wanted})
+                source_ids = {name: resource.data.get(name) for name in _SOURCES}
+                wanted = _fields(resource.properties) | source_ids
+                actual = {name: getattr(each.record, name) for name in wanted}
+                found = differences(wanted, actual)
                 return Outcome(differences={name.removesuffix("_s"): text for name, text in found.items()})
         return None
 
     async def release(self, step: Step, successor: Values) -> None:
+        """Delete the schedule if its replacement takes its name. Raises ResourceFailed if it is retained."""
         if step.properties["name"] and successor.get("name") == step.properties["name"]:
             check_not_retained(step)
             await self.delete(step)
 
     async def reclaim(self, step: Step) -> None:
+        """Create the schedule again, because `release` may have deleted it."""
         await self.create(step)
 
 
 def _fields(properties: Values) -> dict[str, Any]:
-    """The known properties as fields of the record. Raises BadProperty."""
-    given = {name: each for name, each in properties.items() if name != "name" and not first_unknown(each)}
-    fields = {name: tuple(each) if isinstance(each, list) else each for name, each in given.items() if each is not None}
+    """Return the known properties as fields of a schedule's record, with times in seconds. Raises BadProperty."""
+    fields = {}
+    for name, each in properties.items():
+        if name != "name" and each is not None and not first_unknown(each):
+            fields[name] = tuple(each) if isinstance(each, list) else each
     for name in sorted(_TIMES.keys() & fields.keys()):
+        text = str(fields.pop(name))
         try:
-            fields[f"{name}_s"] = _TIMES[name](str(fields.pop(name)))
+            fields[f"{name}_s"] = _TIMES[name](text)
         except ValueError as error:
-            raise BadProperty(f"{error}{', in quotes' * (name == 'at')}", name) from None  # YAML reads 22:00 as 1320
+            advice = ", in quotes" if name == "at" else ""  # YAML reads 22:00 as 1320
+            raise BadProperty(f"{error}{advice}", name) from None
     return fields
 
 
 async def _settings(step: Step) -> ScheduleSettings:
+    """Return the schedule's settings, with the ids of its servers and volumes. The ids are saved for `observe`."""
     fields = _fields(step.properties)
     for name, constraint in _SOURCES.items():
-        fields[name] = tuple(sorted({await resolve(step, constraint, each) for each in fields[name]}))
+        ids = {await resolve(step, constraint, each) for each in fields[name]}
+        fields[name] = tuple(sorted(ids))
     await step.save(**{name: list(fields[name]) for name in _SOURCES})
     return ScheduleSettings(**fields)
 

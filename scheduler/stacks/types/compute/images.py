@@ -37,6 +37,7 @@ class WebImage(ResourceType):
     }
 
     def validate(self, properties: Values) -> None:
+        """Check the image's properties, tags and firmware once all are known. Raises BadProperty."""
         if first_unknown(dict(properties)):
             return
         try:
@@ -46,12 +47,14 @@ class WebImage(ResourceType):
         _firmware(_labels(properties))
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Check that the cloud may download images, and count the image toward its quota."""
         if "web-download" not in await preview.ask(ListImportMethods()):
             problem = "the operator's setting image_import_allow lists no URL; upload the image, and pass its name"
             raise BadProperty(problem, "location")
         return Demand({"images": 1})
 
     async def create(self, step: Step) -> Outcome:
+        """Register the image, have the cloud download it, and wait until it is ready."""
         given = step.properties
         settings = ImageSettings(
             upload_format=given["disk_format"],
@@ -64,6 +67,7 @@ class WebImage(ResourceType):
         await step.ask(QueueImage(given["name"] or step.default_name, step.project, settings, step.id, exist_ok=True))
 
         async def imported() -> bool | None:
+            """Return True once the image is ready. Else start its download unless one runs, and return None."""
             image = (await step.ask(ShowImage(step.id, step.project))).record
             if image.state is ImageState.READY:
                 return True
@@ -81,10 +85,12 @@ class WebImage(ResourceType):
         await or_none(step.ask(DeleteImage(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
-        return Outcome() if await or_none(resource.ask(ShowImage(resource.id, resource.project))) else None
+        image = await or_none(resource.ask(ShowImage(resource.id, resource.project)))
+        return Outcome() if image else None
 
 
 def _labels(properties: Values) -> dict[str, str]:
+    """Return the image's Glance properties as text: `extra_properties`, with the architecture and operating system."""
     named = {name: properties[name] for name in _LABELS if properties[name]}
     return {key: str(value) for key, value in (properties["extra_properties"] | named).items()}
 

@@ -33,15 +33,20 @@ class KeyPair(ResourceType):
     secret_attributes = ("private_key",)
 
     def validate(self, properties: Values) -> None:
-        if (text := known(properties["public_key"])) and known(properties["type"]):
+        """Check that a given public key or certificate can be parsed. Raises BadProperty."""
+        text = known(properties["public_key"])
+        if text and known(properties["type"]):
             try:
                 keys.public_keys(certificates.ssh_key_of(text) if properties["type"] == "x509" else text)
             except RequestError as error:
                 raise BadProperty(str(error), "public_key") from None
 
     async def create(self, step: Step) -> Outcome:
-        name, is_x509 = step.properties["name"], step.properties["type"] == "x509"
-        if not (public := step.properties["public_key"] or step.data.get("public_key", "")):
+        """Register the public key. If none is given, generate a pair and save it first, so that a repeat uses the same."""
+        name = step.properties["name"]
+        is_x509 = step.properties["type"] == "x509"
+        public = step.properties["public_key"] or step.data.get("public_key", "")
+        if not public:
             if is_x509:
                 public, private = await trio.to_thread.run_sync(certificates.generate, step.project, step.now_s())
             else:
@@ -55,16 +60,19 @@ class KeyPair(ResourceType):
         await or_none(step.ask(DeleteKeyPair(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
-        if (pair := await or_none(resource.ask(ShowKeyPair(resource.id, resource.project)))) is None:
+        pair = await or_none(resource.ask(ShowKeyPair(resource.id, resource.project)))
+        if pair is None:
             return None
         return Outcome({"public_key": pair.certificate or pair.public_key, **last.attributes}, pair.name)
 
     async def release(self, step: Step, successor: Values) -> None:
+        """Delete the key pair if its replacement takes its name. Raises ResourceFailed if it is retained."""
         if successor.get("name") == step.properties["name"]:
             check_not_retained(step)
             await self.delete(step)
 
     async def reclaim(self, step: Step) -> None:
+        """Create the key pair again with the same key, because `release` may have deleted it."""
         await self.create(step)
 
 

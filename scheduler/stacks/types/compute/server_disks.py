@@ -27,11 +27,12 @@ from scheduler.requests.volumes import DeleteVolume, MoveVolume, ShowVolume
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, Resource, ResourceFailed, Step
 from scheduler.stacks.types.compute import steps
-from scheduler.stacks.types.compute.steps import GIB, entries, known, run
-from scheduler.stacks.types.lookups import ask_patiently, finish, or_none, resolve
+from scheduler.stacks.types.compute.steps import GIB, entries, known
+from scheduler.stacks.types.lookups import ask_patiently, finish, or_none, resolve, run
 from scheduler.transactions.references import IdInUse
 
-OLDER, NEWER = "block_device_mapping", "block_device_mapping_v2"
+OLDER = "block_device_mapping"
+NEWER = "block_device_mapping_v2"
 _SOURCES: Final = ("volume_id", "snapshot_id", "image")
 _OLDER_FIELDS: Final = {
     "device_name": Property("string", "`vda` is the boot disk. The host chooses the other names.", required=True),
@@ -55,33 +56,45 @@ PROPERTIES: Final = {
 
 
 def boot_indexes(properties: Values) -> list[int]:
-    """The positions of the devices that claim to be the boot disk."""
+    """Return the positions of the block devices that claim to be the boot disk. Empty if the server boots an image."""
     if properties[OLDER]:
         return [index for index, each in entries(properties, OLDER) if is_root_device(str(each["device_name"]))]
     devices = entries(properties, NEWER)
-    unset = [index for index, each in devices if each["boot_index"] is None and not properties["image"]]
-    return [index for index, each in devices if each["boot_index"] == 0] or unset[:1]
+    marked = [index for index, each in devices if each["boot_index"] == 0]
+    if marked or properties["image"]:
+        return marked
+    unset = [index for index, each in devices if each["boot_index"] is None]
+    return unset[:1]
 
 
 def validate(properties: Values) -> None:
-    """Raises BadProperty."""
+    """Check that each block device has one source, and that the server boots from exactly one thing. Raises BadProperty."""
     if known(properties[OLDER]) and known(properties[NEWER]):
         raise BadProperty(f"a server takes {OLDER} or {NEWER}: remove one", OLDER)
-    name, boots = OLDER if properties[OLDER] else NEWER, boot_indexes(properties)
+    name = OLDER if properties[OLDER] else NEWER
+    boots = boot_indexes(properties)
     for index, each in entries(properties, name):
-        if len(sources := [key for key in _SOURCES if known(each.get(key))]) > 1:
+        sources = [key for key in _SOURCES if known(each.get(key))]
+        if len(sources) > 1:
             raise BadProperty(f"a block device has one source: remove {' or '.join(sources)}", name, index)
         if not any(each.get(key) for key in (*_SOURCES, "volume_size")):
             raise BadProperty("this block device has no source: add volume_id, snapshot_id or volume_size", name, index)
-    if len(boots) + bool(name == NEWER and known(properties["image"])) > 1:
+    boot_count = len(boots)
+    if name == NEWER and known(properties["image"]):
+        boot_count += 1
+    if boot_count > 1:
         raise BadProperty("a server boots from its image or from one volume: remove the others", name, boots[-1])
     if not boots and not properties["image"] and not first_unknown(properties[name]):
         raise BadProperty("a server needs something to boot from: add `image`, or a volume with boot_index 0")
 
 
 async def block_devices(cloud: Cloud, properties: Values) -> list[BlockDevice]:
-    """In a plan, those with an unknown source are left out. Raises BadProperty."""
-    boots, devices = boot_indexes(properties), []
+    """Return the server's block devices, with ids in place of names. Raises BadProperty.
+
+    In a plan, those with an unknown source are left out.
+    """
+    boots = boot_indexes(properties)
+    devices = []
     for index, each in entries(properties, OLDER if properties[OLDER] else NEWER):
         if bus := known(each.get("disk_bus")):
             await _check_bus(cloud, bus, known(properties["availability_zone"]), index)
@@ -101,59 +114,81 @@ async def block_devices(cloud: Cloud, properties: Values) -> list[BlockDevice]:
 
 
 async def _check_bus(cloud: Cloud, bus: str, zone: str | None, index: int) -> None:
-    zones = [each for each in await cloud.ask(ListZones()) if not zone or zone_label(zone) == zone_label(each.zone)]
-    if others := {Traits(disk_prefix=prefix).disk_bus for each in zones for prefix in each.disk_prefixes} - {bus}:
+    """Raise BadProperty for the device at `index` if a host of the zone, or of any zone, uses another disk bus."""
+    buses: set[str] = set()
+    for each in await cloud.ask(ListZones()):
+        if not zone or zone_label(zone) == zone_label(each.zone):
+            buses.update(Traits(disk_prefix=prefix).disk_bus for prefix in each.disk_prefixes)
+    if others := buses - {bus}:
         raise BadProperty(f"the host chooses the bus, and may choose {min(others)}: remove disk_bus", NEWER, index)
 
 
 async def build(step: Step, wanted: NewServer) -> None:
-    """Create the server. Volumes that were placed before it may lie apart; then they come to it before it starts."""
+    """Create the server. If no host reaches all of its existing volumes, move them to it before it starts."""
     if not step.data.get("brings_volumes"):
         try:
             await _create(step, wanted)
         except ServiceError as error:
-            if error.kind is not ErrorKind.CAPACITY or not any(each.volume for each in wanted.block_devices):
+            has_existing_volumes = any(each.volume for each in wanted.block_devices)
+            if error.kind is not ErrorKind.CAPACITY or not has_existing_volumes:
                 raise
             await step.save(brings_volumes=True)
         else:
             return
-    for boot in (each for each in wanted.block_devices if each.volume and each.boot and wanted.zone):
-        volume = await steps.idle_volume(step, boot.volume)
-        is_movable = not (volume.record.zone or volume.server or volume.record.sr_id == RING_SR)
-        if is_movable and zone_label(volume.zone) != zone_label(wanted.zone):
-            await run(step, MoveVolume(boot.volume, step.project, zone=wanted.zone))
+    await _build_and_bring_volumes(step, wanted)
+
+
+async def _build_and_bring_volumes(step: Step, wanted: NewServer) -> None:
+    """Create the server stopped and without its existing data volumes. Attach those, which moves them, and start it."""
+    for each in wanted.block_devices:
+        if each.volume and each.boot and wanted.zone:
+            await _move_to_zone(step, each.volume, wanted.zone)
     later = [each for each in wanted.block_devices if each.volume and not each.boot]
     first = [each for each in wanted.block_devices if each not in later]
     await _create(step, replace(wanted, block_devices=first, stopped=True))
     for each in later:
         await steps.attach(step, each.volume, step.id, each.delete_with_server)
-    if (await steps.idle_server(step, step.id)).record.state is ServerState.STOPPED:
+    server = await steps.idle_server(step, step.id)
+    if server.record.state is ServerState.STOPPED:
         await run(step, SwitchServer(step.id, step.project, PowerAction.START))
 
 
+async def _move_to_zone(step: Step, volume_id: str, zone: str) -> None:
+    """Move a volume to a zone, unless it has a zone of its own, is attached, or is on the ring."""
+    volume = await steps.idle_volume(step, volume_id)
+    is_movable = not (volume.record.zone or volume.server or volume.record.sr_id == RING_SR)
+    if is_movable and zone_label(volume.zone) != zone_label(zone):
+        await run(step, MoveVolume(volume_id, step.project, zone=zone))
+
+
 async def _create(step: Step, wanted: NewServer) -> None:
-    """A rollback uses the id again. That is refused until the controller has seen the old VM leave its pool."""
-    await finish(step, (await ask_patiently(step, CreateServer(wanted), IdInUse)).task_id)
+    """Ask for the server, and wait until it is built.
+
+    A rollback uses the id again. That is refused until the controller has seen the old VM leave its pool.
+    """
+    answer = await ask_patiently(step, CreateServer(wanted), IdInUse)
+    await finish(step, answer.task_id)
 
 
 def released(resource: Resource) -> list[BlockDevice]:
+    """Return the volumes that the server has let go for a replacement, as block devices."""
     return [BlockDevice(**each) for each in resource.data.get("released", ())]
 
 
 async def release(step: Step, successor: Values) -> None:
-    """Let go of the volumes that the successor names."""
+    """Let go of the volumes that the replacement names. If one is the boot volume, delete the server and keep them all.
+
+    `successor` has the replacement's properties.
+    """
     wanted = {each.volume for each in await block_devices(step, successor)} - {""}
     if not wanted:
         return
     server = await or_none(steps.idle_server(step, step.id))
-    held = (
-        [
-            BlockDevice(each.id, boot=each.id == server.record.disk_id, delete_with_server=each.delete_with_server)
-            for each in sorted(server.volumes, key=lambda volume: volume.device)
-        ]
-        if server
-        else []
-    )
+    held = []
+    if server:
+        for volume in sorted(server.volumes, key=lambda volume: volume.device):
+            is_boot = volume.id == server.record.disk_id
+            held.append(BlockDevice(volume.id, boot=is_boot, delete_with_server=volume.delete_with_server))
     gives_root = any(each.boot and each.volume in wanted for each in held)
     if gives_root and step.deletion_policy == "Retain":
         raise ResourceFailed("a retained server keeps its boot volume: give its replacement another one")
@@ -171,19 +206,20 @@ async def release(step: Step, successor: Values) -> None:
 
 
 def protected(resource: Resource) -> tuple[str, ...]:
-    """The volumes whose own deletion policy outranks `delete_on_termination`."""
+    """Return the ids of the volumes whose own deletion policy outranks the server's `delete_on_termination`."""
     return tuple(filter(resource.is_protected, resource.data.get("borrowed", ())))
 
 
 async def doomed(resource: Resource) -> list[VolumeRecord]:
-    """The volumes that go with the server: attached ones, and released ones that no other server has got."""
+    """Return the volumes that are deleted with the server: attached ones, and released ones that no other server has got."""
     server = await or_none(steps.show_server(resource, resource.id))
     held = server.volumes if server else ()
     found = [each for each in held if each.delete_with_server]
     for each in released(resource):
         if each.delete_with_server and each.volume not in resource.data["handed_over"]:
             volume = await or_none(resource.ask(ShowVolume(each.volume, resource.project)))
-            found += [volume.record] if volume and not volume.server and not volume.snapshots else []
+            if volume and not volume.server and not volume.snapshots:
+                found.append(volume.record)
     spared = protected(resource) if resource.data.get("is_built") else resource.data.get("borrowed", ())
     return [each for each in found if each.id not in spared]
 
@@ -192,9 +228,12 @@ async def delete(step: Step) -> None:
     """Delete the server, and wait for the volumes that go with it."""
     has_predecessor = step.predecessor_id and step.predecessor_id == step.data.get("predecessor")
     is_undone = step.is_rollback or has_predecessor or not step.data.get("is_built")
-    kept, volumes = tuple(step.data.get("borrowed", ()) if is_undone else protected(step)), await doomed(step)
+    kept = tuple(step.data.get("borrowed", ())) if is_undone else protected(step)
+    volumes = await doomed(step)
     await or_none(run(step, DeleteServer(step.id, step.project, keep_volumes=kept)))
-    for volume in (each for each in volumes if each.id not in kept):
+    for volume in volumes:
+        if volume.id in kept:
+            continue
         if not volume.server_id:
             await or_none(step.ask(DeleteVolume(volume.id, step.project, with_snapshots=False)))
         await or_none(steps.idle_volume(step, volume.id))

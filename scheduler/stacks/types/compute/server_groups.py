@@ -32,11 +32,14 @@ class ServerGroup(ResourceType):
     }
 
     def validate(self, properties: Values) -> None:
+        """Check that there is exactly one policy. Raises BadProperty."""
         if isinstance(properties["policies"], list) and len(properties["policies"]) != 1:
             raise BadProperty("a server group has one policy: write [anti-affinity], for example", "policies")
 
     async def create(self, step: Step) -> Outcome:
-        name, (policy,) = step.properties["name"] or step.default_name, step.properties["policies"]
+        """Create the group. If its name is taken, add a suffix from its id."""
+        name = step.properties["name"] or step.default_name
+        (policy,) = step.properties["policies"]
         try:
             await step.ask(CreateGroup(name, step.project, policy, id=step.id))
         except ServiceError as error:
@@ -49,7 +52,8 @@ class ServerGroup(ResourceType):
         await or_none(step.ask(DeleteGroup(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
-        return Outcome() if await resource.ask(ListGroups(resource.project, resource.id)) else None
+        groups = await resource.ask(ListGroups(resource.project, resource.id))
+        return Outcome() if groups else None
 
 
 TYPES: Final = (ServerGroup(),)

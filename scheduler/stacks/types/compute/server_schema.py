@@ -22,6 +22,7 @@ _setting = partial(Property, on_change="update")
 
 
 def _choice(description: str, *allowed: str) -> Property:
+    """Declare a string property that takes one of these words, by default the first, and changes in place."""
     return _setting("string", description, default=allowed[0], allowed=allowed)
 
 
@@ -83,12 +84,13 @@ _STATUSES: Final = {ServerState.BUILDING: "BUILD", ServerState.STOPPED: "SHUTOFF
 
 
 async def attributes_of(cloud: Resource, server: ServerDetails, ports: Iterable[PortDetails]) -> Values:
-    """`ATTRIBUTES`, and further keys for `show`."""
-    record, addresses = server.record, await _addresses(cloud, server, ports)
-    networks = {
-        key: [each["addr"] for each in sorted(found, key=lambda each: each["OS-EXT-IPS:type"] != "fixed")]
-        for key, found in addresses.items()
-    }
+    """Return a server's attributes: those of `ATTRIBUTES`, and further keys for `show`."""
+    record = server.record
+    addresses = await _addresses(cloud, server, ports)
+    networks = {}
+    for name, found in addresses.items():
+        fixed_first = sorted(found, key=lambda each: each["OS-EXT-IPS:type"] != "fixed")
+        networks[name] = [each["addr"] for each in fixed_first]
     key = urlencode({"name": record.id, "project": record.project})
     return {
         "name": shown_name(record),
@@ -111,13 +113,17 @@ async def attributes_of(cloud: Resource, server: ServerDetails, ports: Iterable[
 
 
 async def _addresses(cloud: Cloud, server: ServerDetails, ports: Iterable[PortDetails]) -> dict[str, list[Values]]:
+    """Return the attribute `addresses`: the floating and fixed addresses of each NIC, by its network's name and id."""
     found: dict[str, list[Values]] = {}
     by_id = {port.record.id: port for port in ports}
-    for nic in server.status.cards if server.status else ():
-        keys, more = [nic.network], dict[str, Any](port=nic.port_id or None)
+    cards = server.status.cards if server.status else ()
+    for nic in cards:
+        keys = [nic.network]
+        more: dict[str, Any] = {"port": nic.port_id or None}
         fixed = list(nic.reported)
         if port := by_id.get(nic.port_id):
-            keys, fixed = [shown_name(port.network), port.network.id], [each.address for each in port.addresses]
+            keys = [shown_name(port.network), port.network.id]
+            fixed = [each.address for each in port.addresses]
             for network in await cloud.ask(ListNetworks(cloud.project, port.network.id)):
                 held = {each.subnet_id for each in port.addresses}
                 more["subnets"] = [subnet_view(each) for each in network.subnets if each.record.id in held]
@@ -130,5 +136,6 @@ async def _addresses(cloud: Cloud, server: ServerDetails, ports: Iterable[PortDe
 
 
 def _address(address: str, mac: str, kind: str) -> dict[str, Any]:
+    """Describe one address as Nova does. `kind` is `fixed` or `floating`."""
     version = 6 if ":" in address else 4
     return {"addr": address, "version": version, "OS-EXT-IPS-MAC:mac_addr": mac, "OS-EXT-IPS:type": kind, "port": None}

@@ -32,8 +32,8 @@ from scheduler.stacks.hot.schema import BadProperty, Values, follow
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute import server_disks, server_nics, steps
 from scheduler.stacks.types.compute.server_schema import ATTRIBUTES, PROPERTIES, attributes_of
-from scheduler.stacks.types.compute.steps import entries, idle_server, known, metadata_of, run, show_server
-from scheduler.stacks.types.lookups import UUID, differences, find, or_none, resolve, shown_name
+from scheduler.stacks.types.compute.steps import entries, idle_server, known, metadata_of, show_server
+from scheduler.stacks.types.lookups import UUID, differences, find, or_none, resolve, run, shown_name
 
 _OWN: Final = ("port", "floating_ip", "volume_id")
 _WITHOUT_DISK: Final = (ServerState.BUILDING, ServerState.ERROR, ServerState.DELETING)
@@ -57,6 +57,7 @@ class Server(ResourceType):
     changes_attributes = {"name": ("instance_name",), "networks": ("addresses", "first_address")}
 
     def validate(self, properties: Values) -> None:
+        """Check the block devices, networks, metadata, tags and user data, and refuse `personality`. Raises BadProperty."""
         server_disks.validate(properties)
         server_nics.validate(properties)
         steps.check_metadata(properties)
@@ -69,6 +70,7 @@ class Server(ResourceType):
         _check_user_data(known(properties["user_data"]) or "")
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        """Yield the keys of the subnets that the server's ports may need, and of the routers for its floating IPs."""
         if server_nics.is_automatic(properties):  # the cloud may choose the stack's own network
             yield "subnet"
         for _, each in entries(properties, "networks"):
@@ -79,17 +81,22 @@ class Server(ResourceType):
                 yield from ("router interface", "router gateway")
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
-        in_place = ("RESIZE", "IGNORE") if server_disks.boot_indexes(new) else ("RESIZE", "IGNORE", "REBUILD")
+        """Return the properties that force a replacement. For flavor, image and user data, their update policies decide."""
+        in_place = ["RESIZE", "IGNORE"]
+        if not server_disks.boot_indexes(new):  # a server that boots from a volume is replaced instead
+            in_place.append("REBUILD")
         by_policy = {name for name in ("flavor", "image", "user_data") if new[f"{name}_update_policy"] not in in_place}
         return super().replacing(old, new, changed) | (changed & by_policy)
 
     def effect(self, new: Values, changed: Set[str], *, is_replaced: bool) -> str:
+        """Return a plan's warning for a change: that the root disk is lost, or that the server restarts. Else empty."""
         policies = {new[f"{name}_update_policy"] for name in changed & {"flavor", "image", "user_data"}}
         if is_replaced or "REBUILD" in policies:
             return "" if server_disks.boot_indexes(new) else "the contents of its root disk are lost"
         return "it restarts" if "RESIZE" in policies else ""
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Return the ports and the room that a creation or update takes. New servers that are alike share one answer."""
         properties = await preview.without_own_names(self, properties, old)
         key = old.id if old else _demand_key(properties)
         if key not in preview.known_demands:
@@ -97,35 +104,44 @@ class Server(ResourceType):
         return preview.known_demands[key]
 
     async def _demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Check the server's ports and placement with the cloud, and work out its demand, without the cache."""
         nics = []
         if old is None or old.properties["networks"] != properties["networks"]:
             await server_nics.check_ports(preview, properties)
             nics = await server_nics.wanted_nics(preview, properties)
-        own = sum(not (each["port"] or each["allocate_network"]) for _, each in entries(properties, "networks"))
-        ports = len(nics) if server_nics.is_automatic(properties) else own
+        if server_nics.is_automatic(properties):
+            ports = len(nics)
+        else:
+            ports = sum(not (each["port"] or each["allocate_network"]) for _, each in entries(properties, "networks"))
         if old is None:
             need = await _new_need(preview, properties, nics)
         else:
             ports -= len(old.data.get("nics", {}).keys() & old.data.get("own_ports", {}).keys())
             need = await _changed_need(preview, properties, old)
-        return Demand({"ports": max(ports, 0)}, await steps.checked(preview, need) if need else ())
+        needs = await steps.checked(preview, need) if need else ()
+        return Demand({"ports": max(ports, 0)}, needs)
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the server's NICs and floating IPs for a plan. Nothing if an update leaves `networks` as it is."""
         if old and old.properties["networks"] == properties["networks"]:
             return ()
         return await server_nics.wiring(preview, properties)
 
     def held_ports(self, resource: Resource) -> Collection[str]:
+        """Return the ids of the ports that the server has made for itself."""
         return list(resource.data.get("own_ports", ()))
 
     async def data_at_risk(self, resource: Resource) -> str:
+        """Describe the volumes that would be deleted with the server. Empty if there are none."""
         volumes = await server_disks.doomed(resource)
         return " and ".join(steps.volume_text(each) for each in volumes if each.state is not VolumeState.CREATING)
 
     async def deleted_along(self, resource: Resource) -> Collection[str]:
+        """Return the ids of the volumes that would be deleted with the server."""
         return [each.id for each in await server_disks.doomed(resource)]
 
     async def create(self, step: Step) -> Outcome:
+        """Build the server with its ports and volumes. Existing volumes are noted first, so that undoing it keeps them."""
         devices = await server_disks.block_devices(step, step.properties)
         if borrowed := [each.volume for each in devices if each.volume]:
             await step.save(borrowed=borrowed, predecessor=step.predecessor_id)
@@ -135,20 +151,26 @@ class Server(ResourceType):
         return await self._outcome(step)
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
-        given, server = step.properties, (await idle_server(step, step.id)).record
+        """Apply the changed labels, name, flavor and networks. Then rebuild it if its image or user data asks for that."""
+        given = step.properties
+        server = (await idle_server(step, step.id)).record
         if changed & {"metadata", "tags"}:
             labels = replace(_labels(given), clear_tags="tags" in changed, clear_metadata="metadata" in changed)
             await step.ask(SetServer(step.id, step.project, labels=labels))
-        if "name" in changed and shown_name(server) != (name := given["name"] or step.default_name):
+        name = given["name"] or step.default_name
+        if "name" in changed and shown_name(server) != name:
             await run(step, RenameServer(step.id, step.project, name, any_name=True))
-        if "flavor" in changed and not server.has_flavor(flavor := await find(step, "nova.flavor", given["flavor"])):
-            await run(step, ResizeServer(step.id, step.project, flavor.id, or_hard=True))
+        if "flavor" in changed:
+            flavor = await find(step, "nova.flavor", given["flavor"])
+            if not server.has_flavor(flavor):
+                await run(step, ResizeServer(step.id, step.project, flavor.id, or_hard=True))
         if "networks" in changed:
             await server_nics.converge(step)
         await _rebuild(step, server, changed)
         return await self._outcome(step)
 
     async def delete(self, step: Step) -> None:
+        """Delete the server with its own ports and the volumes that go with it. The policy `Snapshot` backs it up first."""
         if step.deletion_policy == "Snapshot":
             server = await or_none(show_server(step, step.id))
             if server and server.record.state not in _WITHOUT_DISK:
@@ -157,18 +179,28 @@ class Server(ResourceType):
         await server_nics.delete(step)
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Read the server's attributes, and report its differences, a failure, or that it does not answer.
+
+        None if it is gone.
+        """
         server = await or_none(show_server(resource, resource.id))
         if server is None or server.record.state is ServerState.DELETING:
             return None
-        record, ports = server.record, await resource.ask(ListPorts(resource.project, resource.id))
+        record = server.record
+        ports = await resource.ask(ListPorts(resource.project, resource.id))
         found = _differences(resource, record, last) if last.attributes and resource.data else {}
-        if missing := resource.data.get("nics", {}).keys() - {port.record.id for port in ports}:
+        attached = {port.record.id for port in ports}
+        if missing := resource.data.get("nics", {}).keys() - attached:
             found["networks"] = f"port {min(missing)} is not attached"
-        fault = (record.fault or "the server has failed") if record.state is ServerState.ERROR else server.loss
+        fault = server.loss
+        if record.state is ServerState.ERROR:
+            fault = record.fault or "the server has failed"
         doubt = f"it does not answer ({server.silence})" if server.silence else ""
-        return Outcome(await attributes_of(resource, server, ports), differences=found, fault=fault, doubt=doubt)
+        attributes = await attributes_of(resource, server, ports)
+        return Outcome(attributes, differences=found, fault=fault, doubt=doubt)
 
     async def release(self, step: Step, successor: Values) -> None:
+        """Let go of the volumes, ports and addresses that the replacement names. A failed server is deleted for that."""
         server = await or_none(idle_server(step, step.id))
         # Nothing can be unplugged from a lost server.
         if server and server.record.state is ServerState.ERROR and step.deletion_policy != "Retain":
@@ -179,10 +211,13 @@ class Server(ResourceType):
             await server_nics.release(step, successor)
 
     async def reclaim(self, step: Step) -> None:
+        """Take back the volumes and NICs that `release` gave up. If it deleted the server, build that again."""
         devices = server_disks.released(step)
-        if not await or_none(idle_server(step, step.id)) and not any(each.boot for each in devices):
+        has_released_boot_volume = any(each.boot for each in devices)
+        server = await or_none(idle_server(step, step.id))
+        if not server and not has_released_boot_volume:
             return
-        if any(each.boot for each in devices):
+        if has_released_boot_volume:
             await _build(step, devices)
             await _switch(step, PowerAction.START)
         for each in devices:
@@ -198,18 +233,25 @@ class Server(ResourceType):
         await _switch(step, PowerAction.RESUME)
 
     async def _outcome(self, step: Step) -> Outcome:
+        """Read the server's attributes at the end of a step. Raises ResourceFailed if it has failed or is gone."""
         outcome = await self.observe(step, Outcome())
-        if outcome is None or outcome.fault:
-            raise ResourceFailed(outcome.fault if outcome else "the server was deleted outside the stack")
+        if outcome is None:
+            raise ResourceFailed("the server was deleted outside the stack")
+        if outcome.fault:
+            raise ResourceFailed(outcome.fault)
         return Outcome(outcome.attributes)
 
 
 def _labels(properties: Values) -> Labels:
+    """Return the tags and the metadata in a server's properties."""
     return Labels(tuple(properties["tags"] or ()), metadata_of(properties))
 
 
 def _differences(resource: Resource, server: ServerRecord, last: Outcome) -> dict[str, str]:
-    """Flavor and image are compared with what the stack has set: their names may mean others by now."""
+    """Return, by property, how a server's name, metadata, tags, flavor and image differ from what is wanted.
+
+    Flavor and image are compared with what the stack has set: their names may mean others by now.
+    """
     given = resource.properties
     wanted = {
         "name": given["name"] or resource.default_name,
@@ -218,12 +260,19 @@ def _differences(resource: Resource, server: ServerRecord, last: Outcome) -> dic
         "flavor": follow(last.attributes, ("flavor", "original_name")),
         "image": follow(last.attributes, ("image", "id")),
     }
-    actual = (shown_name(server), server.metadata, server.tags, server.flavor, server.image_id)
-    return differences(wanted, dict(zip(wanted, actual, strict=True)))
+    actual = {
+        "name": shown_name(server),
+        "metadata": server.metadata,
+        "tags": server.tags,
+        "flavor": server.flavor,
+        "image": server.image_id,
+    }
+    return differences(wanted, actual)
 
 
 @lru_cache(maxsize=4)  # the members of a group share their cloud-config, and parsing it is slow
 def _check_user_data(user_data: str) -> None:
+    """Raise BadProperty if the cloud would refuse this user data."""
     if "cloud-config" in user_data:
         pace(len(user_data) * _YAML_SLOWNESS)
     try:
@@ -233,9 +282,13 @@ def _check_user_data(user_data: str) -> None:
 
 
 async def _user_data(step: Step) -> bytes:
+    """Return the server's checked user data: the property's text, or that of the config that it refers to."""
     text = step.properties["user_data"] or ""
-    if UUID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
-        raise ResourceFailed("user_data refers to no config: use a SoftwareConfig, CloudConfig or MultipartMime")
+    if UUID.fullmatch(text):
+        data = await step.data_of(text)
+        text = data.get("config")
+        if text is None:
+            raise ResourceFailed("user_data refers to no config: use a SoftwareConfig, CloudConfig or MultipartMime")
     try:
         return await accept_user_data(text.encode(), step.project)
     except RequestError as error:
@@ -243,8 +296,9 @@ async def _user_data(step: Step) -> bytes:
 
 
 async def _placement(cloud: Cloud, properties: Values, devices: Iterable[BlockDevice]) -> dict[str, Any]:
-    """The fields that `NewServer` and `Need` share, as far as they are known."""
-    hints = {key: known(each) for key, each in (known(properties["scheduler_hints"]) or {}).items()}
+    """Return the fields that decide where a server goes, which `NewServer` and `Need` share, as far as they are known."""
+    given_hints = known(properties["scheduler_hints"]) or {}
+    hints = {key: known(each) for key, each in given_hints.items()}
     image = None if server_disks.boot_indexes(properties) else known(properties["image"])
     fields: dict[str, Any] = {
         "flavor": await resolve(cloud, "nova.flavor", properties["flavor"]),
@@ -261,25 +315,33 @@ async def _placement(cloud: Cloud, properties: Values, devices: Iterable[BlockDe
 
 
 def _demand_key(properties: Values) -> str:
-    """Equal for new servers that ask the same of the cloud, also if each has its own planned port or volume."""
+    """Return a cache key that is equal for new servers that ask the same of the cloud.
+
+    It is equal also if each has its own planned port, floating IP or volume.
+    """
     parts = [
         properties[name] for name in ("flavor", "image", "availability_zone", "scheduler_hints", "security_groups")
     ]
     for name in ("networks", *server_disks.PROPERTIES):
         parts.append((name, bool(properties[name])))
         for _, entry in entries(properties, name):
-            parts += [each and (known(each) or True) if key in _OWN else each for key, each in entry.items()]
+            for key, each in entry.items():
+                is_planned = key in _OWN and each and not known(each)
+                parts.append(True if is_planned else each)
     return repr(parts)
 
 
 async def _new_need(preview: Preview, properties: Values, nics: Iterable[server_nics.Nic]) -> Need | None:
+    """Return what a new server needs of hosts and storage, for a plan. None if its flavor is not known yet."""
     if not known(properties["flavor"]):
         return None
     devices = await server_disks.block_devices(preview, properties)
     fields = await _placement(preview, properties, devices)
     group = follow(properties, ("scheduler_hints", "group"))
-    if (planned := preview.planned(group)) and (policy := known(follow(planned[1], ("policies", 0)))):
-        fields |= {"planned_group": group.resource, "policy": policy}
+    if planned := preview.planned(group):
+        _, group_properties = planned
+        if policy := known(follow(group_properties, ("policies", 0))):
+            fields |= {"planned_group": group.resource, "policy": policy}
     return Need(
         cards=tuple(NewNic(nic.network) for nic in nics),
         security_groups=await server_nics.security_groups(preview, properties),
@@ -289,6 +351,7 @@ async def _new_need(preview: Preview, properties: Values, nics: Iterable[server_
 
 
 async def _changed_need(preview: Preview, properties: Values, old: Resource) -> Need | None:
+    """Return what an existing server needs for a new flavor or image, for a plan. None if it gets neither."""
     new = {name: known(properties[name]) for name in ("flavor", "image") if properties[name] != old.properties[name]}
     flavor = await resolve(preview, "nova.flavor", new.get("flavor"))
     image = await resolve(preview, "glance.image", new.get("image"))
@@ -296,10 +359,14 @@ async def _changed_need(preview: Preview, properties: Values, old: Resource) -> 
 
 
 async def _build(step: Step, devices: Iterable[BlockDevice]) -> None:
-    given, labels = step.properties, _labels(step.properties)
+    """Create the server's ports, then the server with these block devices, and associate its floating IPs."""
+    given = step.properties
+    labels = _labels(step.properties)
     keys = (given["key_name"],) if given["key_name"] else ()
-    boot = FirstBoot(key_pairs=keys, user_data=await _user_data(step), password=given["admin_pass"] or "")
-    placement, nics = await _placement(step, given, devices), await server_nics.prepare(step)
+    user_data = await _user_data(step)
+    boot = FirstBoot(key_pairs=keys, user_data=user_data, password=given["admin_pass"] or "")
+    placement = await _placement(step, given, devices)
+    nics = await server_nics.prepare(step)
     wanted = NewServer(
         given["name"] or step.default_name,
         step.project,
@@ -322,20 +389,28 @@ async def _build(step: Step, devices: Iterable[BlockDevice]) -> None:
 
 
 async def _rebuild(step: Step, server: ServerRecord, changed: Set[str]) -> None:
-    image, boot = server.image_id, FirstBoot()
+    """Rebuild the server, which erases its root disk, if its image differs from the wanted one.
+
+    Other user data does the same under the update policy REBUILD.
+    """
+    image = server.image_id
+    boot = FirstBoot()
     if "image" in changed:
         image = await resolve(step, "glance.image", step.properties["image"])
     if "user_data" in changed and step.properties["user_data_update_policy"] == "REBUILD":
         user_data = await _user_data(step)
         as_stored = await accept_user_data(user_data, step.project)
-        if await step.ask(ShowUserData(step.id, step.project)) not in (user_data, as_stored):
+        present = await step.ask(ShowUserData(step.id, step.project))
+        if present not in (user_data, as_stored):
             boot = FirstBoot(user_data=user_data, no_user_data=not user_data)
     if image != server.image_id or boot != FirstBoot():
         await run(step, RebuildServer(step.id, step.project, image, boot))
 
 
 async def _switch(step: Step, action: PowerAction) -> None:
-    if (await idle_server(step, step.id)).record.state in POWER_STATES[action]:
+    """Apply a power action, such as start or suspend, once the server is idle. Do nothing if its state rules it out."""
+    server = await idle_server(step, step.id)
+    if server.record.state in POWER_STATES[action]:
         await run(step, SwitchServer(step.id, step.project, action))
 
 

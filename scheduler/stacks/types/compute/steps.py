@@ -18,52 +18,64 @@ from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.records.volume.backups import BackupState
 from scheduler.requests.backups import CreateBackup, ShowBackup
-from scheduler.requests.base import Request
 from scheduler.requests.servers import CheckNeed, ShowServer
 from scheduler.requests.volumes import AttachVolume, DetachVolume, ShowVolume
 from scheduler.stacks.hot.schema import BadProperty, Unknown, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, ResourceFailed, Step
-from scheduler.stacks.types.lookups import find, finish, or_none, shown_name
+from scheduler.stacks.types.lookups import find, finish, or_none, run, shown_name
 
 GIB: Final = 1 << 30
 
 
 def known(value: Any) -> Any:
-    """None for a value that a plan does not know yet."""
+    """Return the value, or None if it is an `Unknown`. It may still have one inside."""
     return None if isinstance(value, Unknown) else value
 
 
 def entries(properties: Values, name: str) -> list[tuple[int, Values]]:
-    """The known items of a list of maps, with their indexes."""
-    return [(index, each) for index, each in enumerate(known(properties[name]) or ()) if known(each)]
+    """Return the known items of a property that is a list of maps, with their indexes."""
+    items = known(properties[name]) or ()
+    return [(index, each) for index, each in enumerate(items) if known(each)]
 
 
 def metadata_of(properties: Values) -> dict[str, str]:
-    """As in Heat, a value that is no text becomes JSON."""
-    items = (item for item in (known(properties["metadata"]) or {}).items() if not first_unknown(item[1]))
-    return {str(key): each if isinstance(each, str) else json.dumps(each) for key, each in items}
+    """Return the known entries of the property `metadata` as text. As in Heat, a value that is no text becomes JSON."""
+    given = known(properties["metadata"]) or {}
+    found = {}
+    for key, each in given.items():
+        if not first_unknown(each):
+            found[str(key)] = each if isinstance(each, str) else json.dumps(each)
+    return found
 
 
 def check_metadata(properties: Values) -> None:
-    """Raises BadProperty."""
+    """Raise BadProperty if the cloud would refuse the property `metadata`."""
     try:
         changed_metadata({}, Labels(metadata=metadata_of(properties)))
     except RequestError as error:
         raise BadProperty(str(error), "metadata") from None
 
 
+def whole_gib(size_bytes: int) -> int:
+    """Return a size in GiB, rounded up."""
+    return -(-size_bytes // GIB)
+
+
 def volume_text(volume: Any) -> str:
-    """A volume's record, for `data_at_risk`."""
-    return f"volume {shown_name(volume)} of {-(-volume.size_bytes // GIB)} GiB"
+    """Describe a volume's record for a message, such as `volume db of 20 GiB`."""
+    return f"volume {shown_name(volume)} of {whole_gib(volume.size_bytes)} GiB"
 
 
 async def type_name(cloud: Cloud, wanted: str | None) -> str:
-    """What the service calls a volume type."""
-    return "" if not wanted or wanted == DEFAULT_TYPE else str((await find(cloud, "cinder.vtype", wanted)).name)
+    """Return the service's name for the volume type of this name or id. Empty for none, and for the default type."""
+    if not wanted or wanted == DEFAULT_TYPE:
+        return ""
+    volume_type = await find(cloud, "cinder.vtype", wanted)
+    return str(volume_type.name)
 
 
 async def checked(cloud: Cloud, need: Need) -> tuple[Need]:
-    """For `Demand.needs`. Raises BadProperty if the cloud would refuse it."""
+    """Check a need with the cloud, and return it as a tuple for `Demand.needs`. Raises BadProperty if it is refused."""
     try:
         await cloud.ask(CheckNeed(cloud.project, need))
     except ServiceError as error:
@@ -73,17 +85,12 @@ async def checked(cloud: Cloud, need: Need) -> tuple[Need]:
     return (need,)
 
 
-async def run(cloud: Cloud, request: Request[Any]) -> None:
-    """Send a request, and wait for its task. Raises ResourceFailed."""
-    await finish(cloud, (await cloud.ask(request)).task_id)
-
-
 async def show_server(cloud: Cloud, server_id: str) -> ServerDetails:
     return (await cloud.ask(ShowServer(server_id, cloud.project)))[0]
 
 
 async def idle_server(cloud: Cloud, server_id: str) -> ServerDetails:
-    """The server once its tasks have ended, in whatever way."""
+    """Wait until a server's tasks have ended, in whatever way, and return its details."""
     while (server := await show_server(cloud, server_id)).task:
         with suppress(ResourceFailed):
             await finish(cloud, server.task.id)
@@ -91,7 +98,7 @@ async def idle_server(cloud: Cloud, server_id: str) -> ServerDetails:
 
 
 async def idle_volume(cloud: Cloud, volume_id: str) -> VolumeDetails:
-    """The volume once its tasks have ended, in whatever way."""
+    """Wait until a volume's tasks have ended, in whatever way, and return its details."""
     while (volume := await cloud.ask(ShowVolume(volume_id, cloud.project))).task:
         with suppress(ResourceFailed):
             await finish(cloud, volume.task.id)
@@ -99,21 +106,30 @@ async def idle_volume(cloud: Cloud, volume_id: str) -> VolumeDetails:
 
 
 async def attach(cloud: Cloud, volume_id: str, server_id: str, delete_with_server: bool = False) -> None:
-    """A volume that the server's host does not reach is moved first."""
-    if (await idle_volume(cloud, volume_id)).record.server_id != server_id:
+    """Attach a volume to a server, unless it has it already.
+
+    A volume that the server's host does not reach is moved first.
+    """
+    volume = await idle_volume(cloud, volume_id)
+    if volume.record.server_id != server_id:
         await run(cloud, AttachVolume(volume_id, cloud.project, server_id, False, delete_with_server, bring=True))
 
 
 async def detach(cloud: Cloud, volume_id: str, server_id: str) -> None:
-    """Do nothing unless this server has the volume."""
-    if (volume := await or_none(idle_volume(cloud, volume_id))) and volume.record.server_id == server_id:
+    """Detach a volume from a server. Do nothing unless this server has it."""
+    volume = await or_none(idle_volume(cloud, volume_id))
+    if volume and volume.record.server_id == server_id:
         await run(cloud, DetachVolume(volume_id, cloud.project))
 
 
 async def back_up(step: Step, *, server: str = "", volume: str = "") -> None:
-    """For the deletion policy Snapshot. Return only once this operation has a verified backup: an older one lacks data."""
+    """Back up a server or a volume, for the deletion policy Snapshot. Raises ResourceFailed if that fails.
+
+    It returns only once this operation has a verified backup: an older one lacks data.
+    """
     attempt = step.data.get("backup_number", 0)
-    backup_id, reason = step.part_id(f"backup {step.operation} {attempt}"), "it is not available"
+    backup_id = step.part_id(f"backup {step.operation} {attempt}")
+    reason = "it is not available"
     try:
         await run(step, CreateBackup("", step.project, server, volume, id=backup_id))
     except ResourceFailed as error:

@@ -26,8 +26,8 @@ from scheduler.requests.volumes import CreateVolume, DeleteVolume, ExtendVolume,
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute import steps
-from scheduler.stacks.types.compute.steps import GIB, idle_volume, known, metadata_of, run, type_name
-from scheduler.stacks.types.lookups import ANY_ZONE, differences, find, or_none, resolve, shown_name
+from scheduler.stacks.types.compute.steps import GIB, idle_volume, known, metadata_of, type_name, whole_gib
+from scheduler.stacks.types.lookups import ANY_ZONE, differences, find, or_none, resolve, run, shown_name
 
 _setting = partial(Property, on_change="update")
 _SOURCES: Final = ("image", "snapshot_id", "source_volid", "backup_id")
@@ -87,39 +87,46 @@ class Volume(ResourceType):
     }
 
     def validate(self, properties: Values) -> None:
-        if len(sources := [name for name in _SOURCES if known(properties[name])]) > 1:
+        """Check the metadata, and that the volume has one source or a size. Raises BadProperty."""
+        sources = [name for name in _SOURCES if known(properties[name])]
+        if len(sources) > 1:
             raise BadProperty(f"a volume has one source: remove {' or '.join(sources)}", sources[1])
         if not any(properties[name] for name in ("size", *_SOURCES)):
             raise BadProperty("an empty volume needs a size: add `size` in GiB")
         steps.check_metadata(properties)
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Return the room that a new or growing volume needs. Raises BadProperty for a size or change that can't work."""
         properties = await preview.without_own_names(self, properties, old)
         given = {name: known(each) for name, each in properties.items()}
-        size_bytes, kind = (given["size"] or 0) * GIB, await type_name(preview, given["volume_type"])
+        size_bytes = (given["size"] or 0) * GIB
+        kind = await type_name(preview, given["volume_type"])
         if old is None:
             least_bytes = await _source_bytes(preview, given)
             if 0 < size_bytes < least_bytes:
-                raise BadProperty(f"its source does not fit: write a size of at least {-(-least_bytes // GIB)}", "size")
+                raise BadProperty(f"its source does not fit: write a size of at least {whole_gib(least_bytes)}", "size")
             device = BlockDevice(size_bytes=size_bytes or least_bytes or GIB, type=kind)
-        elif (volume := await _record(old)) is None:
-            return Demand()
-        elif refusal := _shrinking(volume, old.properties, given):
-            raise BadProperty(refusal, "size")
-        elif volume.server_id and bool(properties["read_only"]) != bool(old.properties["read_only"]):
-            raise BadProperty("read_only can't change while the volume is attached: detach it first", "read_only")
-        elif size_bytes <= volume.size_bytes:
-            return Demand()
         else:
+            volume = await _record(old)
+            if volume is None:
+                return Demand()
+            if refusal := _shrinking(volume, old.properties, given):
+                raise BadProperty(refusal, "size")
+            if volume.server_id and bool(properties["read_only"]) != bool(old.properties["read_only"]):
+                raise BadProperty("read_only can't change while the volume is attached: detach it first", "read_only")
+            if size_bytes <= volume.size_bytes:
+                return Demand()
             device = BlockDevice(volume.id, size_bytes=size_bytes)
         need = Need(zone=given["availability_zone"] or "", block_devices=(device,))
         return Demand(needs=await steps.checked(preview, need))
 
     async def data_at_risk(self, resource: Resource) -> str:
+        """Describe the volume if deleting it would destroy data. Else return an empty string."""
         volume = await _record(resource)
         return steps.volume_text(volume) if volume and _has_data(volume) else ""
 
     async def create(self, step: Step) -> Outcome:
+        """Create the volume, empty or from its source, and wait until it is ready."""
         given = step.properties
         request = CreateVolume(
             "",
@@ -142,6 +149,7 @@ class Volume(ResourceType):
         return _outcome(await idle_volume(step, step.id))
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        """Change the volume's labels, type, read-only flag and size. If it was detached for that, attach it again."""
         volume = (await idle_volume(step, step.id)).record
         if not step.is_rollback and (refusal := _shrinking(volume, old, step.properties)):
             raise ResourceFailed(refusal)
@@ -156,71 +164,88 @@ class Volume(ResourceType):
         return _outcome(await idle_volume(step, step.id))
 
     async def delete(self, step: Step) -> None:
+        """Delete the volume, but not one that has snapshots. The policy `Snapshot` backs it up first."""
         if step.deletion_policy == "Snapshot" and await self.data_at_risk(step):
             await steps.back_up(step, volume=step.id)
         await or_none(run(step, DeleteVolume(step.id, step.project, with_snapshots=False)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Read the volume's attributes, and report its differences or its failure. None if it is gone."""
         volume = await or_none(resource.ask(ShowVolume(resource.id, resource.project)))
         if volume is None or volume.record.state is VolumeState.DELETING:
             return None
-        record, wanted = volume.record, {"metadata": None, **resource.properties}
+        record = volume.record
+        wanted = {"metadata": None, **resource.properties}
+        is_type_given_by_id = wanted.get("volume_type") == record.type_id
         actual = {
             "name": shown_name(record),
             "description": record.description,
-            "size": -(-record.size_bytes // GIB),
+            "size": whole_gib(record.size_bytes),
             "metadata": record.metadata,
             "read_only": bool(record.read_only),
-            "volume_type": record.type_id
-            if wanted.get("volume_type") == record.type_id
-            else record.type or DEFAULT_TYPE,
+            "volume_type": record.type_id if is_type_given_by_id else (record.type or DEFAULT_TYPE),
         }
         wanted |= {"metadata": metadata_of(wanted), "name": wanted.get("name") or None}
-        fault = (record.fault or "the volume has failed") if record.state is VolumeState.ERROR else ""
+        fault = ""
+        if record.state is VolumeState.ERROR:
+            fault = record.fault or "the volume has failed"
         return replace(_outcome(volume), differences=differences(wanted, actual), fault=fault)
 
 
 async def _record(resource: Resource) -> VolumeRecord | None:
+    """Return the record of a resource's volume, or None if it is gone."""
     volume = await or_none(resource.ask(ShowVolume(resource.id, resource.project)))
     return volume.record if volume else None
 
 
 def _has_data(volume: VolumeRecord) -> bool:
+    """Whether a volume may hold data: it has storage, and is neither being created nor deleted."""
     return bool(volume.sr_id) and volume.state not in (VolumeState.CREATING, VolumeState.DELETING)
 
 
 def _shrinking(volume: VolumeRecord, old: Values, new: Values) -> str:
-    """The refusal, if the template lowers the size. A volume that has grown outside the stack just stays larger."""
+    """Return a refusal if the template lowers the size below the volume's, else an empty string.
+
+    A volume that has grown outside the stack just stays larger.
+    """
     if new["size"] and new["size"] != old["size"] and new["size"] * GIB < volume.size_bytes:
         return f"{steps.volume_text(volume)} can't shrink: keep its size, or add a smaller volume and copy the data"
     return ""
 
 
 async def _source_bytes(cloud: Cloud, given: Values) -> int:
+    """Return the least size that a volume needs for its image, backup, snapshot or source volume. 0 if it has none."""
     if given["image"]:
         image = await find(cloud, "glance.image", given["image"])
         return int(max(image.disk_bytes, image.min_disk_bytes))
     if backup_id := await resolve(cloud, "cinder.backup", given["backup_id"]):
-        return (await cloud.ask(ShowVolumeBackup(backup_id, cloud.project))).notes.size_bytes
+        backup = await cloud.ask(ShowVolumeBackup(backup_id, cloud.project))
+        return backup.notes.size_bytes
     for name, constraint in (("snapshot_id", "cinder.snapshot"), ("source_volid", "cinder.volume")):
         if given[name]:
-            return int((await find(cloud, constraint, given[name])).size_bytes)
+            source = await find(cloud, constraint, given[name])
+            return int(source.size_bytes)
     return 0
 
 
 def _notes(step: Step) -> Notes:
+    """Return the name, description and metadata that the properties give the volume."""
     labels = Labels(metadata=metadata_of(step.properties), clear_metadata=True)
     return Notes(step.properties["name"] or step.default_name, step.properties["description"] or "", labels)
 
 
 async def _change_disk(step: Step, volume: VolumeRecord, changed: Set[str]) -> None:
+    """Give the volume its wanted type, read-only flag and size. It may be left detached, for `_give_back` to attach."""
     given = step.properties
-    if "volume_type" in changed and (kind := await type_name(step, given["volume_type"])) != volume.type:
-        await _borrow(step, volume)
-        await run(step, MoveVolume(step.id, step.project, zone=volume.zone, near=volume.server_id, type=kind))
+    if "volume_type" in changed:
+        kind = await type_name(step, given["volume_type"])
+        if kind != volume.type:
+            await _borrow(step, volume)
+            await run(step, MoveVolume(step.id, step.project, zone=volume.zone, near=volume.server_id, type=kind))
     if "read_only" in changed and bool(given["read_only"]) != bool(volume.read_only):
         await step.ask(SetVolume(step.id, step.project, read_only=bool(given["read_only"])))
-    if (size_bytes := (given["size"] or 0) * GIB) > volume.size_bytes:
+    size_bytes = (given["size"] or 0) * GIB
+    if size_bytes > volume.size_bytes:
         try:
             await run(step, ExtendVolume(step.id, step.project, size_bytes))
         except ServiceError as error:
@@ -231,25 +256,28 @@ async def _change_disk(step: Step, volume: VolumeRecord, changed: Set[str]) -> N
 
 
 async def _borrow(step: Step, volume: VolumeRecord) -> None:
+    """Detach the volume from its server, if it has one. The server is saved first, as `holder`."""
     if volume.server_id:
         await step.save(holder=[volume.server_id, volume.delete_with_server])
         await steps.detach(step, step.id, volume.server_id)
 
 
 async def _give_back(step: Step) -> None:
+    """Attach the volume to the server that `_borrow` took it from, if there is one."""
     if holder := step.data.get("holder"):
         await or_none(steps.attach(step, step.id, *holder))
         await step.save(holder=None)
 
 
 def _outcome(volume: VolumeDetails) -> Outcome:
+    """Return a volume's attributes, as Heat shows them."""
     record = volume.record
     link = {"id": record.id, "volume_id": record.id, "server_id": record.server_id, "device": f"/dev/{record.device}"}
     attachments = [link] if record.server_id else []
     attributes: dict[str, Any] = {
         "id": record.id,
         "availability_zone": zone_label(volume.zone),
-        "size": str(-(-record.size_bytes // GIB)),
+        "size": str(whole_gib(record.size_bytes)),
         "snapshot_id": record.source_snapshot_id or None,
         "source_volid": record.source_volume_id or None,
         "display_name": shown_name(record),

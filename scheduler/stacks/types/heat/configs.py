@@ -35,14 +35,18 @@ _GROUP: Final = Property("string", "A label. It does not change the text.", defa
 
 
 class _Config(ResourceType):
+    """A resource that only holds a text. A subclass says how its properties give that text."""
+
     attributes: Mapping[str, str] = {"config": "The text."}
     reveals_properties = True
     takes_large_values = True
 
     async def text(self, step: Step) -> str:
+        """Return the config's text. By default it is the property `config`."""
         return step.properties["config"] or ""
 
     async def create(self, step: Step) -> Outcome:
+        """Make the text, and save it where servers and other configs read it."""
         text = await self.text(step)
         await step.save(config=text)
         return Outcome({"config": text})
@@ -68,6 +72,7 @@ class CloudConfig(_Config):
     properties = {"cloud_config": Property("map", "The settings.")}
 
     async def text(self, step: Step) -> str:
+        """Return the property `cloud_config` as a cloud-config document."""
         return await step.parse(_cloud_config, step.properties["cloud_config"] or {}, what="the cloud-config")
 
 
@@ -96,40 +101,55 @@ class MultipartMime(_Config):
     }
 
     def validate(self, properties: Values) -> None:
-        for index, part in enumerate(properties["parts"] if isinstance(properties["parts"], list) else ()):
-            for key in ("filename", "subtype") if isinstance(part, dict) else ():
+        """Check that each part's file name and subtype are one line, because they become headers. Raises BadProperty."""
+        parts = properties["parts"] if isinstance(properties["parts"], list) else []
+        for index, part in enumerate(parts):
+            if not isinstance(part, dict):
+                continue
+            for key in ("filename", "subtype"):
                 if isinstance(part[key], str) and not part[key].isprintable():
                     raise BadProperty(f"the {key} must be one line of text", "parts", index, key)
 
     async def text(self, step: Step) -> str:
+        """Return the MIME message of the parts, with the texts of the configs that they refer to. Raises ResourceFailed."""
         parts = []
         size_bytes = 0
         for part in step.properties["parts"] or ():
             text = part["config"]
-            if UUID.fullmatch(text) and (text := (await step.data_of(text)).get("config")) is None:
-                raise ResourceFailed(f"{part['config']} is not a config: refer to a SoftwareConfig or CloudConfig")
-            if (size_bytes := size_bytes + len(text.encode())) > MESSAGE_BYTES_MAX:
+            if UUID.fullmatch(text):
+                data = await step.data_of(text)
+                text = data.get("config")
+                if text is None:
+                    raise ResourceFailed(f"{part['config']} is not a config: refer to a SoftwareConfig or CloudConfig")
+            size_bytes += len(text.encode())
+            if size_bytes > MESSAGE_BYTES_MAX:
                 raise ResourceFailed("the parts have more than 1 MiB: let the server download large files")
             parts.append({**part, "config": text})
-        return await step.parse(_message, parts, f"=={step.part_id('boundary')}==", what="the MIME message")
+        boundary = f"=={step.part_id('boundary')}=="
+        return await step.parse(_message, parts, boundary, what="the MIME message")
 
 
 def _cloud_config(settings: Values) -> str:
+    """Write settings as YAML under the line `#cloud-config`. Raises ResourceFailed if the text is too large."""
     size = size_of(settings)
     pace((size.chars + size.items * NODE_BYTES) * _WRITER_SLOWNESS)
     return _checked("#cloud-config\n" + yaml.safe_dump(settings))
 
 
 def _message(parts: Sequence[Values], boundary: str) -> str:
+    """Join parts into the text of one multipart MIME message. Raises ResourceFailed."""
     for part in parts:
-        headers = len(part["filename"] or "") + len(part["subtype"] or "")
-        parsed = headers + (len(part["config"]) if part["type"] == "multipart" else 0)
-        pace((len(part["config"]) + _PART_CHARS) * _WRITER_SLOWNESS + parsed * _PARSER_SLOWNESS)
+        parsed_chars = len(part["filename"] or "") + len(part["subtype"] or "")
+        if part["type"] == "multipart":
+            parsed_chars += len(part["config"])
+        written_chars = len(part["config"]) + _PART_CHARS
+        pace(written_chars * _WRITER_SLOWNESS + parsed_chars * _PARSER_SLOWNESS)
     message = MIMEMultipart(boundary=boundary)
     try:
         for part in parts:
             text = part["config"]
-            for each in _parts_of(text) if part["type"] == "multipart" else [_text_part(text, part)]:
+            inner = _parts_of(text) if part["type"] == "multipart" else [_text_part(text, part)]
+            for each in inner:
                 message.attach(each)
         return _checked(message.as_string())
     except RecursionError:
@@ -137,6 +157,7 @@ def _message(parts: Sequence[Values], boundary: str) -> str:
 
 
 def _checked(text: str) -> str:
+    """Return the text. Raises ResourceFailed if it is larger than a value may be."""
     if len(text) > VALUE_BYTES_MAX:
         raise ResourceFailed(
             f"the text has more than {VALUE_BYTES_MAX // MIB} MiB: let the server download large files"
@@ -145,6 +166,7 @@ def _checked(text: str) -> str:
 
 
 def _parts_of(text: str) -> list[Message]:
+    """Parse a multipart MIME message, and return its innermost parts. Raises ResourceFailed for any other text."""
     message = email.message_from_string(text)
     if not message.is_multipart():
         raise ResourceFailed("a part of type multipart is not a MIME message: give it the type text")
@@ -152,6 +174,7 @@ def _parts_of(text: str) -> list[Message]:
 
 
 def _text_part(text: str, part: Values) -> Message:
+    """Make a MIME part of a text, with the subtype and the file name of the template's `part`."""
     message = MIMEText(text, part["subtype"] or "plain")
     if part["filename"]:
         message.add_header("Content-Disposition", "attachment", filename=part["filename"])

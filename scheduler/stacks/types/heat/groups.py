@@ -50,39 +50,47 @@ ROLLING: Final = {
 
 
 class Group(ResourceType):
-    """Its outcome has all that its members have reported, under `members`. The attributes are derived from that."""
+    """What resource groups and scaling groups share: a nested stack of like members, and rolling updates.
+
+    Its outcome has all that its members have reported, under `members`. The attributes are derived from that.
+    """
 
     secret_attributes = ("members",)
     takes_large_values = True
 
     def member(self, properties: Values, name: str) -> Member:
+        """Return the definition of the member `name`: its type, properties and metadata."""
         given = properties[self.member_property]
         values = {key: each for key, each in (given["properties"] or {}).items() if each is not None}
         return Member(given["type"], values, given["metadata"] or {})
 
     def is_defined(self, properties: Values) -> bool:
-        """Whether `member` can tell. Single properties may still be unknown."""
+        """Whether enough of the members' definition is known to call `member`. Single properties may still be unknown."""
         given = properties[self.member_property]
         return isinstance(given, dict) and not any(isinstance(each, Unknown) for each in given.values())
 
     def rolling_policy(self, properties: Values, update_policy: Values) -> Values | None:
-        """None if all members change at once, or if that is not known yet."""
+        """Return the settings of a rolling update. None if all members change at once, or if that is not known yet."""
         policy = properties.get("rolling_updates") or update_policy.get("rolling_update")
         return None if first_unknown(policy) else policy
 
     def outcome(self, members: Mapping[str, tuple[Schema, Outcome]], data: Values) -> Outcome:
-        listed = [
-            {"name": name, "ref": each.reference, "values": dict(each.attributes), "is_group": isinstance(kind, Group)}
-            for name, (kind, each) in paced(sorted(members.items(), key=lambda item: (len(item[0]), item[0])))
-        ]
+        """Combine the members' references and attributes into the group's outcome, in the order of their numbers."""
+        listed = []
+        for name in paced(sorted(members, key=lambda name: (len(name), name))):
+            kind, each = members[name]
+            is_group = isinstance(kind, Group)
+            listed.append({"name": name, "ref": each.reference, "values": dict(each.attributes), "is_group": is_group})
         return Outcome({"members": listed, "is_scaling": self.is_scaling_group, "removed": data.get("removed", [])})
 
     def attribute(self, values: Values, path: Sequence[Any]) -> Any:
+        """Evaluate `get_attr` on a group, from what its members have reported. An empty path gives all attributes."""
         if not path or path[0] == "show":
             return follow({name: _attribute(values, [name]) for name in self.attributes}, path[1:])
         return _attribute(values, path)
 
     def digest(self, step: Step, name: str) -> str:
+        """Return a short hash of a member's present definition, which also covers the files that decide what it is."""
         member = self.member(step.properties, name)
         return json_digest([step.template_digest, member.type, member.properties, member.metadata])[:16]
 
@@ -93,7 +101,8 @@ class Group(ResourceType):
     async def apply(self, step: Step, changed: Collection[str], kept: Collection[str] = ()) -> Outcome:
         """Give the `changed` members the present definition, and delete all others that are not `kept`."""
         digests = step.data.get("digests", {})
-        await step.save(digests=digests | await self.digests(step, changed))
+        new_digests = await self.digests(step, changed)
+        await step.save(digests=digests | new_digests)
         defined = await step.compute(lambda: {name: self.member(step.properties, name) for name in paced(changed)})
         wanted = {**dict.fromkeys(sorted(kept)), **defined}
         members = await step.apply_members(wanted)
@@ -102,16 +111,17 @@ class Group(ResourceType):
         return await step.compute(partial(self.outcome, members, step.data))
 
     def spare_names(self, properties: Values, data: Values) -> Iterator[str]:
-        """The names from which a rolling update takes those of its spare members."""
+        """Return an endless sequence of names, from which a rolling update takes those of its spare members."""
         raise NotImplementedError
 
     async def roll(self, step: Step, names: Sequence[str], policy: Values, healthy_s: float = math.inf) -> None:
-        """Bring these members about in batches. Each batch has `healthy_s` to become healthy."""
-        states, digests, unfinished = (
-            await step.read_members(),
-            step.data.get("digests", {}),
-            set(step.data.get("batch", ())),
-        )
+        """Create or update these members in batches.
+
+        Each batch has `healthy_s` to become healthy. Raises ResourceFailed.
+        """
+        states = await step.read_members()
+        digests = step.data.get("digests", {})
+        unfinished = set(step.data.get("batch", ()))
         wanted = await self.digests(step, states)
         is_current = {name: name not in unfinished and digests.get(name) == wanted[name] for name in states}
         unhealthy = {name for name, each in states.items() if each.fault or name in unfinished}
@@ -124,17 +134,23 @@ class Group(ResourceType):
         await step.save(batch=[])
 
     async def must_roll(self, step: Step, names: Sequence[str]) -> bool:
+        """Whether a rolling update is needed: a batch is unfinished, or one of these members has an outdated definition."""
         digests = step.data.get("digests", {})
         wanted = await self.digests(step, [name for name in names if name in digests])
-        return bool(step.data.get("batch")) or any(digests[name] != each for name, each in wanted.items())
+        is_outdated = any(digests[name] != each for name, each in wanted.items())
+        return bool(step.data.get("batch")) or is_outdated
 
 
 async def _until_healthy(step: Step, names: Sequence[str], timeout_s: float) -> None:
+    """Wait until these members are healthy. Raises ResourceFailed after the timeout."""
     problems = ["its state could not be read"]
 
     async def poll() -> bool | None:
-        states = (await step.read_members(names)).items()
-        problems[:] = (f"{name}: {each.fault or each.doubt}" for name, each in states if each.fault or each.doubt)
+        states = await step.read_members(names)
+        problems.clear()
+        for name, each in states.items():
+            if problem := each.fault or each.doubt:
+                problems.append(f"{name}: {problem}")
         return None if problems else True
 
     with trio.move_on_after(timeout_s):
@@ -146,14 +162,16 @@ async def _until_healthy(step: Step, names: Sequence[str], timeout_s: float) -> 
 
 
 def _attribute(values: Values, path: Sequence[Any]) -> Any:
-    members, key, rest = values.get("members", []), str(path[0]), path[1:]
+    """Evaluate `get_attr` on a group's outcome: an attribute of the group, of one member, or of each member."""
+    members = values.get("members", [])
+    key = str(path[0])
+    rest = path[1:]
     is_scaling = values.get("is_scaling")
     if key.startswith("resource."):
         _, name, *inner = key.split(".", 2)
-        found = follow(members, [name]) if is_scaling else next((m for m in members if m["name"] == name), None)
-        if found is None:
-            raise BadProperty(f"Member '{name}' not found in the group, which has {len(members)}")
-        return _of_member(found, [*inner, *rest]) if inner or rest else found["ref"]
+        member = _member_named(values, name)
+        return _of_member(member, [*inner, *rest]) if inner or rest else member["ref"]
+    map_attribute = "outputs" if is_scaling else "attributes"
     match key:
         case "refs":
             whole: Any = [each["ref"] for each in members]
@@ -163,7 +181,7 @@ def _attribute(values: Values, path: Sequence[Any]) -> Any:
             whole = values.get("removed", [])
         case "current_size" if is_scaling:
             whole = len(members)
-        case _ if key == ("outputs" if is_scaling else "attributes"):
+        case _ if key == map_attribute:
             return {each["name"]: _of_member(each, rest) for each in members} if rest else None
         case _:
             asked = rest if is_scaling else path
@@ -171,9 +189,24 @@ def _attribute(values: Values, path: Sequence[Any]) -> Any:
     return follow(whole, rest)
 
 
+def _member_named(values: Values, name: str) -> Any:
+    """Return the member that `resource.NAME` means. In a scaling group the name is a position. Raises BadProperty."""
+    members = values.get("members", [])
+    if values.get("is_scaling"):
+        found = follow(members, [name])
+    else:
+        found = next((each for each in members if each["name"] == name), None)
+    if found is None:
+        raise BadProperty(f"Member '{name}' not found in the group, which has {len(members)}")
+    return found
+
+
 def _of_member(member: Values, path: Sequence[Any]) -> Any:
+    """Evaluate `get_attr` on one member, which may be a group itself."""
     pace()
-    return (_attribute if member["is_group"] else Schema().attribute)(member["values"], path)
+    if member["is_group"]:
+        return _attribute(member["values"], path)
+    return Schema().attribute(member["values"], path)
 
 
 class ResourceGroup(Group):
@@ -217,30 +250,40 @@ class ResourceGroup(Group):
     }
 
     def has_attribute(self, name: str) -> bool:
+        """Accept any attribute, because one that the group lacks is passed on to its members."""
         return True
 
     def validate(self, properties: Values) -> None:
+        """Check that the copies of the definition and the removal policies are not too large. Raises TooLarge."""
         if isinstance(properties["count"], int):
             check_copies(properties["resource_def"], properties["count"])
         check_properties_size(properties["removal_policies"])
 
     def member(self, properties: Values, name: str) -> Member:
+        """Return the definition of a member, with its name in place of `index_var` in its properties."""
         plain = super().member(properties, name)
         return Member(plain.type, _indexed(plain.properties, properties["index_var"], name), plain.metadata)
 
     def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
+        """Return the `count` members that the group will have, without removed names. None if an `Unknown` decides it."""
         if first_unknown({**properties, "resource_def": None}) or not self.is_defined(properties):
             return None
         names = itertools.islice(_names(_removed(properties, data)), properties["count"])
         return {name: self.member(properties, name) for name in paced(names)}
 
     def spare_names(self, properties: Values, data: Values) -> Iterator[str]:
+        """Return the numbers that no removal policy has removed, as names for spare members."""
         return _names(_removed(properties, data))
 
     async def create(self, step: Step) -> Outcome:
+        """Create, update and delete members until they match the properties, in batches if a policy says so.
+
+        It serves as the update too.
+        """
         removed = await step.compute(partial(_removed, step.properties, step.data))
         await step.save(removed=removed)
-        names, is_new = list(itertools.islice(_names(removed), step.properties["count"])), "refs" not in step.data
+        names = list(itertools.islice(_names(removed), step.properties["count"]))
+        is_new = "refs" not in step.data
         policy = step.update_policy.get("batch_create" if is_new else "rolling_update")
         if policy and (is_new or await self.must_roll(step, names)):
             await self.roll(step, names, policy)
@@ -248,25 +291,37 @@ class ResourceGroup(Group):
         # A removed member's reference stays known, because the template may go on listing it.
         known = step.data.get("refs", {})
         earlier = {name: known[name] for name in removed if name in known}
-        await step.save(refs=earlier | _attribute(outcome.attributes, ["refs_map"]), batch=[])
+        present = _attribute(outcome.attributes, ["refs_map"])
+        await step.save(refs=earlier | present, batch=[])
         return outcome
 
 
 def _names(removed: Collection[str]) -> Iterator[str]:
-    return itertools.filterfalse(set(removed).__contains__, map(str, itertools.count()))
+    """Return the endless sequence of members' names "0", "1", "2" and so on, without the removed ones."""
+    skipped = set(removed)
+    return (name for name in map(str, itertools.count()) if name not in skipped)
 
 
 def _removed(properties: Values, data: Values) -> list[str]:
-    """As in Heat, an update skips an entry that names no member."""
-    listed = {str(each) for policy in properties["removal_policies"] or () for each in policy["resource_list"] or ()}
-    earlier, refs = set(data.get("removed", ())), data.get("refs")
+    """Return the names that `removal_policies` removes, with the earlier ones in the mode `append`.
+
+    An entry is a member's name or reference. As in Heat, an update skips an entry that names no member.
+    """
+    listed: set[str] = set()
+    for policy in properties["removal_policies"] or ():
+        listed.update(map(str, policy["resource_list"] or ()))
+    earlier = set(data.get("removed", ()))
+    refs = data.get("refs")
     if refs is not None:
         known = {*earlier, *data.get("digests", ())}
         listed = {name for name in known if name in listed or str(refs.get(name, name)) in listed}
-    return sorted(listed | earlier if properties["removal_policies_mode"] == "append" else listed)
+    if properties["removal_policies_mode"] == "append":
+        listed |= earlier
+    return sorted(listed)
 
 
 def _indexed(value: Any, variable: str, name: str) -> Any:
+    """Return a copy of a value with `name` in place of `variable` in all of its strings. Keys stay as they are."""
     pace(len(value) if isinstance(value, str) else 0)
     if isinstance(value, dict):
         return {key: _indexed(each, variable, name) for key, each in value.items()}

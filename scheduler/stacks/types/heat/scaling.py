@@ -53,10 +53,12 @@ _HEALTH: Final = {
 
 
 def _size(description: str, *, required: bool = True) -> Property:
+    """Declare a property that is a number of members, and changes in place."""
     return Property("integer", description, required=required, minimum=0, maximum=MEMBER_COUNT_MAX, on_change="update")
 
 
 def _settings(description: str, fields: Mapping[str, Property]) -> Property:
+    """Declare a map property with these fields, whose default has the default of each."""
     default = {name: each.default for name, each in fields.items()}
     return Property("map", description, default=default, fields=fields, on_change="update")
 
@@ -91,7 +93,9 @@ class AutoScalingGroup(Group):
         return super().has_attribute(name) or name.startswith("resource.")
 
     def validate(self, properties: Values) -> None:
-        least, most, desired = sizes = [properties[key] for key in _SIZES]
+        """Check that the three sizes fit each other, and that `max_size` members are not too large. Raises BadProperty."""
+        sizes = [properties[key] for key in _SIZES]
+        least, most, desired = sizes
         if first_unknown(sizes):
             return
         check_copies(properties["resource"], most)
@@ -101,38 +105,53 @@ class AutoScalingGroup(Group):
             raise BadProperty(f"desired_capacity is {desired}: give {least} to {most}", "desired_capacity")
 
     def members(self, properties: Values, data: Values, update_policy: Values) -> Mapping[str, Member] | None:
+        """Return the members that the group will have after an update. None if an `Unknown` decides it."""
         if first_unknown([properties[key] for key in _SIZES]) or not self.is_defined(properties):
             return None
-        return {name: self.member(properties, name) for name in paced(_resized(properties, data)["names"])}
+        names = _resized(properties, data)["names"]
+        return {name: self.member(properties, name) for name in paced(names)}
 
     def spare_names(self, properties: Values, data: Values) -> Iterator[str]:
+        """Return `spare-1`, `spare-2` and so on, as names for the spare members of a rolling update."""
         return (f"{_SPARE}{number}" for number in itertools.count(1))
 
     async def create(self, step: Step) -> Outcome:
-        outcome = await (self._scale if step.is_unattended else self._converge)(step)
+        """Bring the group to its wanted members. It serves a user's creation or update, and a scaling or healing too."""
+        if step.is_unattended:
+            outcome = await self._scale(step)
+        else:
+            outcome = await self._converge(step)
         await _note_members(step, reached=step.data["size"])
         return outcome
 
     async def _converge(self, step: Step) -> Outcome:
+        """Give the group the size and the definition of a user's operation, by a rolling update if members are outdated."""
         await step.save(**_updated(step))
-        if await self.must_roll(step, names := step.data["names"]):
+        names = step.data["names"]
+        if await self.must_roll(step, names):
             grace_s = step.properties["health_check"]["grace_period"]
             await self.roll(step, names, step.properties["rolling_updates"], grace_s)
         return await self.apply(step, names)
 
     async def _scale(self, step: Step) -> Outcome:
+        """Add and delete members to reach the wanted size, and change none.
+
+        After a failure, delete the incomplete members, fall back to the earlier size, and raise ResourceFailed.
+        """
         complete = await _note_members(step)
         await step.save(**_resized(step.properties, step.data))
         # After a failed rolling update, its spares may be all that serves.
-        names, spares = step.data["names"], {name for name in complete if name.startswith(_SPARE)}
+        names = step.data["names"]
+        spares = {name for name in complete if name.startswith(_SPARE)}
+        missing = [name for name in names if name not in complete]
+        kept = (complete & set(names)) | spares
         try:
-            outcome = await self.apply(
-                step, [name for name in names if name not in complete], (complete & set(names)) | spares
-            )
+            outcome = await self.apply(step, missing, kept)
         except ResourceFailed:
             complete = await _note_members(step)
             names = [name for name in names if name in complete]
-            size = max(len(names), min(step.data["size"], step.data.get("reached", 0)))
+            earlier_size = min(step.data["size"], step.data.get("reached", 0))
+            size = max(len(names), earlier_size)
             await step.save(names=names, size=size, reached=size, scaled_s=step.now_s())
             await self.apply(step, (), {*names, *spares})
             raise
@@ -140,7 +159,10 @@ class AutoScalingGroup(Group):
         return outcome
 
     def signal(self, resource: Signalled, body: Values) -> str:
-        """From a member-health alarm. `engine.healing` checks the report, and then grants no grace period."""
+        """Save the members that a member-health alarm reports as down, and return the event's text.
+
+        `engine.healing` checks the report, and then grants no grace period. Raises RequestError for any other signal.
+        """
         listed = follow(body, ["reason_data", "unhealthy_members"])
         if not isinstance(listed, list):
             raise RequestError("a scaling group takes signals only from a member-health alarm; signal a scaling policy")
@@ -149,21 +171,28 @@ class AutoScalingGroup(Group):
 
 
 async def _note_members(step: Step, **more: Any) -> set[str]:
-    """Save what decides who goes first. Returns the members whose creation has succeeded."""
-    states = (await step.read_members()).items()
-    zones = {name: each.zone for name, each in states}
-    await step.save(zones=zones, unhealthy=sorted(name for name, each in states if each.fault), **more)
-    return {name for name, each in states if each.is_created}
+    """Save the members' zones and health, which decide who goes first, and `more`. Return the members that are created."""
+    states = await step.read_members()
+    zones = {name: each.zone for name, each in states.items()}
+    unhealthy = sorted(name for name, each in states.items() if each.fault)
+    await step.save(zones=zones, unhealthy=unhealthy, **more)
+    return {name for name, each in states.items() if each.is_created}
 
 
 def _within(properties: Values, size: int) -> int:
+    """Clamp a size to the group's `min_size` and `max_size`."""
     return int(max(properties["min_size"], min(properties["max_size"], size)))
 
 
 def _resized(properties: Values, data: Values) -> dict[str, Any]:
-    """The data with the wanted members. Applied to its own result, it changes nothing."""
-    desired, serial = properties["desired_capacity"], data.get("serial", 0)
-    size = _within(properties, data.get("size", 0) if desired in (None, data.get("desired")) else desired)
+    """Return the data keys for the wanted size and members: the surviving names, then new ones.
+
+    Applied to its own result, it changes nothing.
+    """
+    desired = properties["desired_capacity"]
+    serial = data.get("serial", 0)
+    has_new_capacity = desired not in (None, data.get("desired"))
+    size = _within(properties, desired if has_new_capacity else data.get("size", 0))
     names = [name for name in data.get("names", ()) if name != data.get("replace")]
     names = survivors(names, size, set(data.get("unhealthy", ())), data.get("zones", {}))
     new = [f"member-{serial + 1 + index}" for index in range(size - len(names))]
@@ -171,13 +200,17 @@ def _resized(properties: Values, data: Values) -> dict[str, Any]:
 
 
 def _updated(step: Step) -> dict[str, Any]:
-    """`_resized` for an operation. A rollback takes the newest members away, which the update has added."""
+    """Return the data keys for the wanted size and members in a user's operation, with the size before it.
+
+    A rollback returns to that size. It takes the newest members away, which the update has added.
+    """
     data = dict(step.data)
     if data.get("operation") != step.operation:
         data["before"] = {key: data[key] for key in ("size", "desired") if key in data}
     if step.is_rollback:
         data |= data["before"]
-        data["names"] = data.get("names", [])[: _resized(step.properties, data)["size"]]
+        size = _resized(step.properties, data)["size"]
+        data["names"] = data.get("names", [])[:size]
     return _resized(step.properties, data) | {"operation": step.operation, "before": data["before"]}
 
 
@@ -188,30 +221,53 @@ def is_unfinished(data: Values, states: Mapping[str, MemberState]) -> bool:
 
 
 def heal(group: Signalled, states: Mapping[str, MemberState], down_s: Mapping[str, float], with_data: Set[str]) -> str:
-    """Replace at most one member, and return the event's text. `down_s` says how long each has been unhealthy.
+    """Ask for the replacement of at most one unhealthy member, or for the retry of a failed scaling.
 
-    The newest goes first. So if the cause lies outside the members, only the replacement is replaced again.
+    Returns the event's text, which is empty if there is nothing to do now. `down_s` says how long each member has been
+    unhealthy. Those in `with_data` hold data, and are not replaced.
     """
-    data, settings, reported = group.data, group.properties["health_check"], set(group.data.get("reported", ()))
+    data = group.data
+    settings = group.properties["health_check"]
+    reported = set(data.get("reported", ()))
     grace_s = settings["grace_period"] if settings["replace"] else math.inf
     due = {name for name, each in down_s.items() if each >= grace_s or states[name].ids & reported}
     group.save(unhealthy=sorted(down_s), reported=[], with_data=sorted(due & with_data))
     if new := (due & with_data) - set(data.get("with_data", ())):
         return f"Not replaced: {min(new)} is unhealthy, but holds data. Repair it, or mark it unhealthy and update"
-    last = data.get("replacement", "")
-    is_unproven = last in states and last not in with_data and (states[last].fault or states[last].doubt)
-    candidates = (due - with_data) & {last} if is_unproven else due - with_data
+
     is_retry = is_unfinished(data, states)
-    name = "" if is_retry else next((each for each in reversed(data["names"]) if each in candidates), None)
-    healed_s = data.get("healed_s", -math.inf)
-    is_again = (is_retry or name == last) and cooldown_left_s(group.now_s, healed_s, grace_s + 2 * HEAL_PAUSE_S_MAX)
-    pause_s = data["pause_s"] if is_again else HEAL_PAUSE_S
-    if name is None or cooldown_left_s(group.now_s, healed_s, pause_s):
+    name = "" if is_retry else _next_to_replace(data, states, due, with_data)
+    if name is None:
         return ""
+
+    # The pause grows while the same trouble goes on.
+    healed_s = data.get("healed_s", -math.inf)
+    is_same_trouble = is_retry or name == data.get("replacement", "")
+    is_recent = cooldown_left_s(group.now_s, healed_s, grace_s + 2 * HEAL_PAUSE_S_MAX)
+    pause_s = data["pause_s"] if is_same_trouble and is_recent else HEAL_PAUSE_S
+    if cooldown_left_s(group.now_s, healed_s, pause_s):
+        return ""
+
     group.save(replace=name, replacement=f"member-{data['serial'] + 1}", cooldown_s=group.properties["cooldown"] or 0)
     group.save(healed_s=group.now_s, pause_s=min(2 * pause_s, HEAL_PAUSE_S_MAX))
     group.request_update()
-    return f"Replacing {name}: {states[name].fault}" if name else f"Trying again to reach the size {data['size']}"
+    if name:
+        return f"Replacing {name}: {states[name].fault}"
+    return f"Trying again to reach the size {data['size']}"
+
+
+def _next_to_replace(data: Values, states: Mapping[str, MemberState], due: Set[str], with_data: Set[str]) -> str | None:
+    """Choose the newest of the `due` members that holds no data, or None.
+
+    While the last replacement is not healthy, no other is chosen. So if the cause lies outside the members, only the
+    replacement is replaced again.
+    """
+    candidates = due - with_data
+    last = data.get("replacement", "")
+    is_unproven = last in states and last not in with_data and (states[last].fault or states[last].doubt)
+    if is_unproven:
+        candidates &= {last}
+    return next((each for each in reversed(data["names"]) if each in candidates), None)
 
 
 class ScalingPolicy(ResourceType):
@@ -245,7 +301,9 @@ class ScalingPolicy(ResourceType):
     secret_attributes = tuple(attributes)
 
     def validate(self, properties: Values) -> None:
-        kind, amount = properties["adjustment_type"], properties["scaling_adjustment"]
+        """Check that only a percentage has a minimal step or a fraction. Raises BadProperty."""
+        kind = properties["adjustment_type"]
+        amount = properties["scaling_adjustment"]
         if first_unknown([kind, amount, properties["min_adjustment_step"]]) or kind == _PERCENT:
             return
         if properties["min_adjustment_step"] is not None:
@@ -254,11 +312,14 @@ class ScalingPolicy(ResourceType):
             raise BadProperty(f"{amount} is not a number of members: give a whole number", "scaling_adjustment")
 
     async def create(self, step: Step) -> Outcome:
-        if "serial" not in await step.data_of(step.properties["auto_scaling_group_id"]):
+        """Check that the policy refers to a scaling group, and return its signal URL as both attributes."""
+        group_data = await step.data_of(step.properties["auto_scaling_group_id"])
+        if "serial" not in group_data:
             raise ResourceFailed(f"auto_scaling_group_id must be `get_resource` of an {AutoScalingGroup.name}")
         return Outcome(dict.fromkeys(self.attributes, step.signal_url()))
 
     def signal(self, resource: Signalled, body: Values) -> str:
+        """Set the group's new size and ask for its update, unless it is busy or cooling down. Return the event's text."""
         group = resource.other(resource.properties["auto_scaling_group_id"])
         if group.is_busy:
             return "Not scaled: the group or its stack is being changed, or is suspended"
@@ -267,7 +328,8 @@ class ScalingPolicy(ResourceType):
         if left_s := cooldown_left_s(group.now_s, group.data.get("scaled_s", 0), group.data.get("cooldown_s", 0)):
             return f"Not scaled: the cooldown ends in {math.ceil(left_s)} s"
         old = len(group.data["names"])
-        if (new := _within(group.properties, adjusted_size(old, resource.properties))) == old:
+        new = _within(group.properties, adjusted_size(old, resource.properties))
+        if new == old:
             return f"Not scaled: the size stays {old}"
         cooldown_s = max(each.properties["cooldown"] or 0 for each in (resource, group))
         group.save(size=new, scaled_s=group.now_s, cooldown_s=cooldown_s)

@@ -43,9 +43,11 @@ class Placeholder(ResourceType):
     takes_large_values = True
 
     def has_attribute(self, name: str) -> bool:
+        """Accept any attribute. Each is null."""
         return True
 
     def predict(self, properties: Values) -> Outcome:
+        """Return an empty outcome, whatever the properties are."""
         return Outcome()
 
 
@@ -63,15 +65,19 @@ class Value(ResourceType):
     changes_attributes = {"type": ("value",)}
 
     def declared_fields(self, written: Values) -> Mapping[str, Property]:
+        """Declare `value` as a string if the resource's `type` says so, so that it keeps its spelling."""
         return {"value": Property("string")} if written.get("type") == "string" else {}
 
     def validate(self, properties: Values) -> None:
+        """Check that a known value has the declared type. Raises BadProperty."""
         self.predict(properties)
 
     def predict(self, properties: Values) -> Outcome | None:
+        """Return the outcome with the value, converted to its type. None if a property is unknown. Raises BadProperty."""
         if first_unknown(dict(properties)):
             return None
-        value, kind = properties["value"], properties["type"]
+        value = properties["value"]
+        kind = properties["type"]
         if kind is None or (kind == "json" and isinstance(value, list)):
             return Outcome({"value": value})
         return Outcome(check_fields({"value": _VALUE_TYPES[kind]}, {"value": value}, ()))
@@ -109,22 +115,26 @@ class RandomString(ResourceType):
     secret_reference = True
 
     def validate(self, properties: Values) -> None:
+        """Check that no set of characters is empty, and that their minimums fit the length. Raises BadProperty."""
         if first_unknown(dict(properties)):
             return
         alphabets = _alphabets(properties)
         if not alphabets or not all(characters for characters, _ in alphabets):
             raise BadProperty("a set of characters is empty: give at least one character", "character_sequences")
-        if (needed := sum(count for _, count in alphabets)) > properties["length"]:
+        needed = sum(count for _, count in alphabets)
+        if needed > properties["length"]:
             raise BadProperty(f"the minimums add up to {needed} characters: make the length at least that", "length")
 
     async def create(self, step: Step) -> Outcome:
+        """Draw the string and save it, unless an earlier attempt has."""
         if "value" not in step.data:
-            await step.save(value=_draw(step.properties["length"], _alphabets(step.properties), step.random_bytes))
+            value = _draw(step.properties["length"], _alphabets(step.properties), step.random_bytes)
+            await step.save(value=value)
         return Outcome({"value": step.data["value"]}, step.default_name, reference=step.data["value"])
 
 
 def _alphabets(properties: Values) -> list[tuple[str, int]]:
-    """Each set of characters, with the fewest that the string must have of it."""
+    """Return each set of characters of a random string, with the fewest that the string must have of it."""
     classes = properties["character_classes"]
     if properties["sequence"] or classes is None:
         classes = [*(classes or ()), {"class": properties["sequence"] or "lettersdigits", "min": 1}]
@@ -133,8 +143,10 @@ def _alphabets(properties: Values) -> list[tuple[str, int]]:
 
 
 def _draw(length: int, alphabets: Sequence[tuple[str, int]], random_bytes: Callable[[int], bytes]) -> str:
+    """Draw a random string that has at least the given number of characters from each alphabet, in random order."""
     sources = [characters for characters, count in alphabets for _ in range(count)]
-    sources += ["".join(sorted({each for characters, _ in alphabets for each in characters}))] * (length - len(sources))
+    all_characters = {each for characters, _ in alphabets for each in characters}
+    sources += ["".join(sorted(all_characters))] * (length - len(sources))
     # With 128 bits for each choice, the bias of the remainder is too small to matter.
     drawn = [source[int.from_bytes(random_bytes(16)) % len(source)] for source in sources]
     return "".join(sorted(drawn, key=lambda _: random_bytes(16)))
@@ -165,7 +177,11 @@ class Trial(ResourceType):
     changes_attributes = {"value": ("output",)}
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
-        return {*super().replacing(old, new, changed), *(changed & {"value"} if new["update_replace"] else ())}
+        """Return the properties that force a replacement. With `update_replace`, a new value does too."""
+        causes = set(super().replacing(old, new, changed))
+        if new["update_replace"] and "value" in changed:
+            causes.add("value")
+        return causes
 
     async def create(self, step: Step) -> Outcome:
         await _wait(step, "create")
@@ -181,12 +197,14 @@ class Trial(ResourceType):
 
 
 async def _wait(step: Step, action: str) -> None:
+    """Sleep for as long as a test resource's properties say for this action. A negative time is for ever."""
     own_s = (step.properties["action_wait_secs"] or {}).get(action)
     wait_s = step.properties["wait_secs"] if own_s is None else own_s
     await trio.sleep(wait_s if wait_s >= 0 else math.inf)
 
 
 def _result(step: Step) -> Outcome:
+    """Return a test resource's outcome. Raises ResourceFailed if its property `fail` is set."""
     if step.properties["fail"]:
         raise ResourceFailed(f"Test Resource failed {step.name}")
     return Outcome({"output": step.properties["value"]}, step.default_name)

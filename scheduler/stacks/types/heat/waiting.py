@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import json
 import shlex
-from itertools import chain
 from typing import Final
 
 import trio
 
+from ringstead_common.control_characters import replace_unprintable
 from scheduler.errors import RequestError
 from scheduler.stacks.hot.schema import Property, Values
 from scheduler.stacks.resource_type import Outcome, ResourceFailed, ResourceType, Signalled, Step
@@ -51,6 +51,7 @@ class WaitConditionHandle(ResourceType):
     has_large_data = True
 
     async def create(self, step: Step) -> Outcome:
+        """Mark the resource as a handle, and return its URL, token and curl command as attributes."""
         await step.save(is_handle=True)
         if step.properties["signal_transport"] == "NO_SIGNAL":
             return Outcome({"signal": "{}"})
@@ -65,11 +66,18 @@ class WaitConditionHandle(ResourceType):
         )
 
     def signal(self, resource: Signalled, body: Values) -> str:
+        """Save a guest's signal under its id, unless it has arrived before, and return the event's text.
+
+        Raises RequestError for a wrong signal, and beyond the limits.
+        """
         signals = dict(resource.data.get("signals", {}))
         if DELIVERY in body and any(each.get(DELIVERY) == body[DELIVERY] for each in signals.values()):
             return "The signal has arrived before"
-        number = next(each for each in range(len(signals) + 1, 2 * len(signals) + 2) if str(each) not in signals)
-        signal = signals[str(body.get("id", number))] = _checked(body, number)
+        number = len(signals) + 1
+        while str(number) in signals:
+            number += 1
+        signal = _checked(body, number)
+        signals[str(body.get("id", number))] = signal
         if len(signals) > SIGNAL_COUNT_MAX or len(json.dumps(signals)) > SIGNALS_BYTES_MAX:
             raise RequestError(
                 f"a handle keeps at most {SIGNAL_COUNT_MAX} signals and 1 MiB; send fewer or smaller ones"
@@ -79,28 +87,47 @@ class WaitConditionHandle(ResourceType):
 
 
 async def _url(step: Step) -> str:
-    transport, url = step.properties["signal_transport"], step.signal_url()
+    """Return the URL at which guests signal a handle: at the metadata service or at the API, by `signal_transport`."""
+    transport = step.properties["signal_transport"]
+    url = step.signal_url()
     address = await step.metadata_address(of_all_guests=transport != "METADATA_SIGNAL")
     if transport == "METADATA_SIGNAL" and not address:
         raise ResourceFailed("this cloud has no metadata service; set signal_transport to HEAT_SIGNAL")
     is_local = address and transport in ("METADATA_SIGNAL", "TOKEN_SIGNAL")
-    return f"http://{address}{url[url.rindex('/signal/') :]}" if is_local else url
+    if not is_local:
+        return url
+    path = url[url.rindex("/signal/") :]
+    return f"http://{address}{path}"
+
+
+def _is_too_deep(body: Values) -> bool:
+    """Whether a signal has values more than `DEPTH_MAX` levels down."""
+    level = list(body.values())
+    for _ in range(DEPTH_MAX):
+        inner: list[object] = []
+        for each in level:
+            if isinstance(each, dict):
+                inner += each.values()
+            elif isinstance(each, list):
+                inner += each
+        level = inner
+    return bool(level)
 
 
 def _checked(body: Values, number: int) -> Values:
+    """Return a guest's signal with its defaults and a printable reason. Raises RequestError if it is malformed.
+
+    `number` appears in the default reason.
+    """
     if unknown := body.keys() - {*_KEYS, DELIVERY}:
         raise RequestError(f"a signal has no key {min(unknown)[:40]!r}; use {', '.join(_KEYS)}")
-    level = list(body.values())
-    for _ in range(DEPTH_MAX):
-        inner = (each.values() if isinstance(each, dict) else each for each in level if isinstance(each, dict | list))
-        level = list(chain.from_iterable(inner))
-    if level:
+    if _is_too_deep(body):
         raise RequestError(f"a signal can be nested at most {DEPTH_MAX} deep; send its data as a string")
     signal = {"status": "SUCCESS", "reason": f"Signal {number} received", "data": None, **body}
     if signal["status"] not in ("SUCCESS", "FAILURE"):
         raise RequestError("a signal's status must be SUCCESS or FAILURE")
     # A guest wrote the reason, and it reaches terminals.
-    reason = "".join(each if each.isprintable() else " " for each in str(signal["reason"])[:REASON_CHARS_MAX])
+    reason = replace_unprintable(str(signal["reason"])[:REASON_CHARS_MAX], " ")
     return {**signal, "reason": reason}
 
 
@@ -119,23 +146,30 @@ class WaitCondition(ResourceType):
     changes_attributes = {"count": ("data",)}
 
     async def create(self, step: Step) -> Outcome:
-        """The timeout starts again with the controller: guests could not signal while it was away."""
-        count, timeout_s = step.properties["count"], step.properties["timeout"]
+        """Wait until the handle has enough signals of success. Raises ResourceFailed for a failure or the timeout.
+
+        The timeout starts again with the controller: guests could not signal while it was away.
+        """
+        count = step.properties["count"]
+        timeout_s = step.properties["timeout"]
 
         async def poll() -> Values | None:
-            return signals if len(signals := await _successes(step)) >= count else None
+            signals = await _successes(step)
+            return signals if len(signals) >= count else None
 
         with trio.move_on_after(timeout_s):
             await step.until(poll)
-        if len(signals := await _successes(step)) < count:
+        signals = await _successes(step)
+        if len(signals) < count:
             raise ResourceFailed(
                 f"WaitConditionTimeout: {len(signals)} of {count} received in {timeout_s:g} s; see the server's console log"
             )
-        return Outcome({"data": json.dumps({key: each["data"] for key, each in signals.items()})})
+        data = {key: each["data"] for key, each in signals.items()}
+        return Outcome({"data": json.dumps(data)})
 
 
 async def _successes(step: Step) -> Values:
-    """Raises ResourceFailed if a signal reports a failure."""
+    """Return the signals that a wait condition's handle has got, by id. Raises ResourceFailed if one reports a failure."""
     data = await step.data_of(step.properties["handle"])
     if not data.get("is_handle"):
         raise ResourceFailed("handle is not a wait condition handle: give `get_resource` of one")

@@ -52,34 +52,48 @@ _BALANCER: Final = Property("string", "Its load balancer.", refers_to="octavia.l
 
 
 def choice(description: str, words: object, **more: Any) -> Property:
+    """Declare a required string property that takes the non-empty words of a `Literal` type."""
     return Property("string", description, required=True, allowed=tuple(filter(None, get_args(words))), **more)
 
 
 async def _balancer(cloud: Cloud, part_id: str) -> BalancerDetails:
-    if (found := await first(cloud, requests.ListBalancers(cloud.project, part_id))) is None:
+    """Return the load balancer that has this id, or has a part with it. Raises ServiceError: NOT_FOUND."""
+    found = await first(cloud, requests.ListBalancers(cloud.project, part_id))
+    if found is None:
         raise ServiceError(ErrorKind.NOT_FOUND, f"there is no load balancer, listener or pool {part_id}")
     return found
 
 
 async def key_of(cloud: Cloud, part_id: str) -> tuple[str, str]:
-    """The first two fields of a request about this part."""
-    return (await _balancer(cloud, part_id)).record.id, cloud.project
+    """Return the id of a part's load balancer, and the project: the first two fields of a request about that part."""
+    balancer = await _balancer(cloud, part_id)
+    return balancer.record.id, cloud.project
 
 
 async def protocol_of(preview: Preview, constraint: str, reference: object) -> str:
-    """That of a listener or pool, which may be a planned one. Empty if it is not known."""
+    """Return the protocol of a listener or pool, which may be a planned one. Empty if it is not known."""
     if reference and isinstance(reference, str):
-        return getattr(await or_none(find(preview, constraint, reference)), "protocol", "")
-    protocol = (preview.planned(reference) or (None, {}))[1].get("protocol")
+        record = await or_none(find(preview, constraint, reference))
+        return getattr(record, "protocol", "")
+    _, properties = preview.planned(reference) or (None, {})
+    protocol = properties.get("protocol")
     return protocol if isinstance(protocol, str) else ""
 
 
 def check_parts(*parts: Part, address: str = "192.0.2.1") -> None:
+    """Check drafts of listeners, pools or monitors by the service's rules, in a made-up load balancer at `address`."""
     record = BalancerRecord(id="draft", project="", network_id="", subnet_id="", port_id="", address=address)
     rules.check(Configuration.of(record, parts))
 
 
 class OctaviaType(NetworkType):
+    """What a load balancer and its parts share.
+
+    record   the class of its record
+    table    by property, the field of its settings in requests
+    view     gives its attributes, as Octavia's API shows them
+    """
+
     record: type[Any]
     table: octavia.Table
     view: Callable[[BalancerDetails, Any], Values]
@@ -98,16 +112,22 @@ class OctaviaType(NetworkType):
         self.old_names = (self.name.replace("Octavia", "Neutron::LBaaS"),)
 
     def values(self, settings: Values) -> dict[str, Any]:
-        """The fields of a `wanted.Settings`."""
-        given = {field: settings.get(key) for key, field in {**self.table, "name": "new_name"}.items()}
-        return {field: tuple(each) if isinstance(each, list) else each for field, each in given.items()}
+        """Translate settings into the keyword arguments of a `wanted.Settings`, or of its subclass for this type."""
+        found = {}
+        for key, field in {**self.table, "name": "new_name"}.items():
+            value = settings.get(key)
+            found[field] = tuple(value) if isinstance(value, list) else value
+        return found
 
     async def read(self, resource: Resource) -> Values | None:
-        if found := await or_none(_balancer(resource, resource.id)):
-            for each in (found.record, *found.configuration.parts):
-                if each.id == resource.id and isinstance(each, self.record):
-                    more = {"pool_id": getattr(each, "pool_id", None), "ringstead:problem": found.reasons.get(each.id)}
-                    return {**self.view(found, each), **more}
+        """Return the attributes of the load balancer or part, with its pool and its problem. None if it is gone."""
+        found = await or_none(_balancer(resource, resource.id))
+        if not found:
+            return None
+        for each in (found.record, *found.configuration.parts):
+            if each.id == resource.id and isinstance(each, self.record):
+                more = {"pool_id": getattr(each, "pool_id", None), "ringstead:problem": found.reasons.get(each.id)}
+                return {**self.view(found, each), **more}
         return None
 
 
@@ -128,42 +148,58 @@ class LoadBalancer(OctaviaType):
         "flavor": updatable("string", "It has no effect: all load balancers are alike.", has_effect=False),
     }
     attributes = shown("vip_address vip_port_id vip_subnet_id pools flavor_id")
-    record, table, view = BalancerRecord, octavia.COMMON, staticmethod(octavia.balancer)
+    record = BalancerRecord
+    table = octavia.COMMON
+    view = staticmethod(octavia.balancer)
     quotas = ("load_balancers", "ports")
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
+        """Return the properties that force a replacement. Raises BadProperty for another provider at the same address."""
         if "provider" in changed and new["vip_address"] and not changed & {"vip_address", "vip_subnet"}:
             raise BadProperty("another provider needs a new load balancer; change vip_address too", "provider")
         return super().replacing(old, new, changed)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
-        if not (await offer_of(preview)).has_libvirt:
+        """Check that the cloud has libvirt hosts, and that the address is in its subnet. Raises BadProperty."""
+        offer = await offer_of(preview)
+        if not offer.has_libvirt:
             raise BadProperty("load balancers run on libvirt hosts, and this cluster has none")
         with blaming("vip_address"):
             await check_address(preview, WantedAddress(settings["vip_subnet"], settings["vip_address"]))
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the port of a new load balancer's address for a plan."""
         wanted = {"subnet": properties["vip_subnet"], "ip_address": properties["vip_address"]}
         return [] if old else [await port_draft(preview, preview.key, None, [wanted])]
 
     async def make(self, step: Step, settings: Values) -> None:
+        """Create the load balancer, and wait until it is active. Raises ResourceFailed if it fails."""
+
         async def running() -> bool | None:
             found = await _balancer(step, step.id)
             if found.provisioning is Provisioning.ERROR:
                 raise ResourceFailed(found.problem)
-            return found.provisioning is Provisioning.ACTIVE or None
+            return True if found.provisioning is Provisioning.ACTIVE else None
 
         vip = wanted.Vip(settings["vip_subnet"], address=settings["vip_address"] or "")
-        create = requests.CreateBalancer(settings["name"], step.project, vip, any_name=True, id=step.id)
-        await step.ask(
-            replace(create, settings=wanted.Settings(**self.values(settings)), provider=settings["provider"] or "")
+        create = requests.CreateBalancer(
+            settings["name"],
+            step.project,
+            vip,
+            settings=wanted.Settings(**self.values(settings)),
+            provider=settings["provider"] or "",
+            any_name=True,
+            id=step.id,
         )
+        await step.ask(create)
         await step.until(running)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        """Send the changed name, description and administrative state."""
         await step.ask(requests.UpdateBalancer(step.id, step.project, wanted.Settings(**self.values(changes))))
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement asks for the same address in the same subnet."""
         return (found["vip_subnet_id"], found["vip_address"]) == (successor["vip_subnet"], successor["vip_address"])
 
     async def delete(self, step: Step) -> None:
@@ -186,10 +222,13 @@ class Listener(OctaviaType):
         "allowed_cidrs": updatable("list", "Where clients may be; by default anywhere.", default=[], items=Property()),
     }
     attributes = shown("loadbalancers default_pool_id")
-    record, table, view = ListenerRecord, octavia.LISTENER, staticmethod(octavia.listener)
+    record = ListenerRecord
+    table = octavia.LISTENER
+    view = staticmethod(octavia.listener)
     compared = ("connection_limit", "sni_container_refs")
 
     def _settings(self, settings: Values) -> wanted.ListenerSettings:
+        """Translate settings into those of a request about a listener."""
         return wanted.ListenerSettings(
             **self.values(settings),
             member_pool=settings["default_pool"],
@@ -198,6 +237,7 @@ class Listener(OctaviaType):
         )
 
     def check(self, settings: Values) -> None:
+        """Check the allowed CIDRs, the limit and the need for a certificate by the service's rules."""
         with blaming("allowed_cidrs"):
             blocks = [*map(parse_cidr, settings["allowed_cidrs"])]
         draft = _listener(settings["protocol"], has_certificate=bool(settings["default_tls_container_ref"]))
@@ -205,36 +245,51 @@ class Listener(OctaviaType):
         check_parts(draft, address=str(blocks[0][0]) if blocks else "::")
 
     async def make(self, step: Step, settings: Values) -> None:
+        """Add the listener to its load balancer."""
         new = wanted.NewListener(settings["protocol_port"], settings["protocol"], settings=self._settings(settings))
         await step.ask(requests.AddListener(settings["loadbalancer"], step.project, new, id=step.id))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
-        await step.ask(requests.UpdateListener(*await key_of(step, step.id), step.id, self._settings(changes)))
+        """Send the listener's changed settings."""
+        key = await key_of(step, step.id)
+        await step.ask(requests.UpdateListener(*key, step.id, self._settings(changes)))
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
-        cidrs = {str(parse_cidr(each)) for each in settings["allowed_cidrs"]}
-        actual = {"allowed_cidrs": {*(found["allowed_cidrs"] or ())}, "default_pool": found["default_pool_id"]}
-        actual["default_tls_container_ref"] = found["default_tls_container_ref"] or ""
-        return differences(
-            {**settings, "allowed_cidrs": cidrs, "default_pool": settings["default_pool"] or None}, actual
-        )
+        """Return how the allowed CIDRs, the default pool and the certificate differ from the settings."""
+        expected = {
+            **settings,
+            "allowed_cidrs": {str(parse_cidr(each)) for each in settings["allowed_cidrs"]},
+            "default_pool": settings["default_pool"] or None,
+        }
+        actual = {
+            "allowed_cidrs": set(found["allowed_cidrs"] or ()),
+            "default_pool": found["default_pool_id"],
+            "default_tls_container_ref": found["default_tls_container_ref"] or "",
+        }
+        return differences(expected, actual)
 
     def clashes(self, found: Values, successor: Values) -> bool:
-        own, other = ((each["protocol_port"], each["protocol"] == "UDP") for each in (found, successor))
-        return own == other and {"id": successor["loadbalancer"]} in found["loadbalancers"]
+        """Whether the replacement listens on the same TCP or UDP port of the same load balancer."""
+        is_same_port = found["protocol_port"] == successor["protocol_port"]
+        is_same_transport = (found["protocol"] == "UDP") == (successor["protocol"] == "UDP")
+        return is_same_port and is_same_transport and {"id": successor["loadbalancer"]} in found["loadbalancers"]
 
     async def restore(self, step: Step, settings: Values, before: Values) -> None:
+        """Create the listener again, with the pool that it had if that still exists."""
         has_pool = before["default_pool_id"] and await or_none(_balancer(step, before["default_pool_id"]))
         await self.make(step, {**settings, "default_pool": before["default_pool_id"] if has_pool else ""})
 
     async def delete(self, step: Step) -> None:
         with ignoring(ErrorKind.NOT_FOUND):
-            await step.ask(requests.RemoveListener(*await key_of(step, step.id), step.id))
+            key = await key_of(step, step.id)
+            await step.ask(requests.RemoveListener(*key, step.id))
 
 
 def _listener(protocol: str, *, has_certificate: bool) -> ListenerRecord:
+    """Make the record of a made-up listener with this protocol, for `check_parts`."""
     draft = ListenerRecord(id="listener", balancer_id="", protocol=protocol, port=1, pool_id="pool")
-    return replace(draft, certificates=(("", ""),) * has_certificate)
+    certificates = (("", ""),) if has_certificate else ()
+    return replace(draft, certificates=certificates)
 
 
 class Pool(OctaviaType):
@@ -255,34 +310,43 @@ class Pool(OctaviaType):
         "tls_enabled": updatable("boolean", "Connections to members are not encrypted.", allowed=(False,)),
     }
     attributes = shown("healthmonitor_id listeners members")
-    record, table, view = MemberPoolRecord, octavia.POOL, staticmethod(octavia.pool)
+    record = MemberPoolRecord
+    table = octavia.POOL
+    view = staticmethod(octavia.pool)
     compared = ("lb_algorithm",)
 
     def _settings(self, settings: Values) -> wanted.PoolSettings:
+        """Translate settings into those of a request about a pool."""
         kind, cookie = _persistence(settings) if "session_persistence" in settings else (None, None)
         return wanted.PoolSettings(**self.values(settings), persistence=kind, cookie=cookie)
 
     def check(self, settings: Values) -> None:
+        """Check that the pool names a listener or a load balancer. Raises BadProperty."""
         if not (settings["listener"] or settings["loadbalancer"]):
             raise BadProperty("a pool needs listener or loadbalancer")
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        """Check by the service's rules that the pool's protocol and settings fit each other and its listener."""
         protocol = await protocol_of(preview, "octavia.listener", settings["listener"])
         listeners = [_listener(protocol, has_certificate=protocol == "TERMINATED_HTTPS")] if protocol else []
         draft = MemberPoolRecord(id="pool", balancer_id="", protocol=settings["protocol"])
         check_parts(with_settings(draft, self._settings(settings)), *listeners)
 
     async def make(self, step: Step, settings: Values) -> None:
+        """Add the pool to its load balancer, as the default pool of its listener if it names one."""
         key = await key_of(step, settings["loadbalancer"] or settings["listener"])
         new = wanted.NewPool(settings["protocol"], settings=self._settings(settings))
         await step.ask(requests.AddMemberPool(*key, new, settings["listener"] or "", id=step.id))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
-        await step.ask(requests.UpdateMemberPool(*await key_of(step, step.id), step.id, self._settings(changes)))
+        """Send the pool's changed settings, and make it its listener's pool again if that has changed."""
+        key = await key_of(step, step.id)
+        await step.ask(requests.UpdateMemberPool(*key, step.id, self._settings(changes)))
         if changes["listener"]:
             await _use_pool(step, changes["listener"], step.id)
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        """Return how the session persistence differs from the settings, and whether the listener has left the pool."""
         drift = differences(
             {"session_persistence": _persistence(settings)}, {"session_persistence": _persistence(found)}
         )
@@ -291,29 +355,34 @@ class Pool(OctaviaType):
         return drift
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement is for a listener that uses this pool."""
         return {"id": successor["listener"]} in found["listeners"]
 
     async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+        """Take the pool off the listener that its replacement is for. The pool itself stays."""
         await _use_pool(step, successor["listener"], "")
 
     async def restore(self, step: Step, settings: Values, before: Values) -> None:
+        """Make the pool the default one again for the listeners that it had, as far as they still exist."""
         for each in before["listeners"]:
             await or_none(_use_pool(step, each["id"], step.id))
 
     async def delete(self, step: Step) -> None:
         with ignoring(ErrorKind.NOT_FOUND):
-            await step.ask(requests.RemoveMemberPool(*await key_of(step, step.id), step.id))
+            key = await key_of(step, step.id)
+            await step.ask(requests.RemoveMemberPool(*key, step.id))
 
 
 def _persistence(values: Values) -> tuple[str, str]:
+    """Return the type and the cookie's name in `session_persistence`. Each is empty if it is unset."""
     given = values["session_persistence"] or {}
     return given.get("type") or "", given.get("cookie_name") or ""
 
 
 async def _use_pool(step: Step, listener: str, pool: str) -> None:
-    await step.ask(
-        requests.UpdateListener(*await key_of(step, listener), listener, wanted.ListenerSettings(member_pool=pool))
-    )
+    """Set a listener's default pool. An empty `pool` leaves it without one."""
+    key = await key_of(step, listener)
+    await step.ask(requests.UpdateListener(*key, listener, wanted.ListenerSettings(member_pool=pool)))
 
 
 TYPES: Final = (LoadBalancer(), Listener(), Pool())

@@ -39,35 +39,39 @@ ROUTE: Final = Property("map", fields={"destination": Property(required=True), "
 
 
 def value_specs(fields: Mapping[str, Property]) -> Property:
+    """Declare the property `value_specs`: a map with `description` and these further fields of the Network API."""
     known = {"description": DESCRIPTION, **fields}
     return updatable("map", "Further fields of the Network API.", fields=known)
 
 
 def shown(names: str) -> dict[str, str]:
-    """Attributes that the resource's own API explains."""
+    """Declare attributes, from their names separated by spaces. Their description refers to the resource's own API."""
     return dict.fromkeys(names.split(), "As the resource's API shows it.")
 
 
 def notes_of(settings: Values) -> Notes:
+    """Return the description and the tags in the settings, as requests take them."""
     return Notes(settings["description"], as_tuple(settings.get("tags")))
 
 
 def as_tuple(items: list[Any] | None, convert: Callable[[Any], Any] = str) -> tuple[Any, ...] | None:
+    """Convert each item of a list, and return them as a tuple. None stays None."""
     return None if items is None else tuple(map(convert, items))
 
 
 def route_of(route: Values) -> tuple[str, str]:
+    """Return the destination and the next hop of a route in a template."""
     return route["destination"], route["nexthop"]
 
 
 def one_line(text: str) -> str:
-    """Templates often fold a description over several lines."""
+    """Collapse a text's white space into single spaces. Templates often fold a description over several lines."""
     return " ".join(text.split())
 
 
 @contextmanager
 def blaming(*path: str | int) -> Iterator[None]:
-    """Report a refusal by the service's own checks as a mistake in this property."""
+    """Turn a SchedulerError from the block, such as a refusal by the service's checks, into a BadProperty at this path."""
     try:
         yield
     except SchedulerError as error:
@@ -80,24 +84,31 @@ def has_changed(old: Resource | None, properties: Values, *names: str) -> bool:
 
 
 async def offer_of(cloud: Cloud) -> NetworkOffer:
+    """Return what the cloud's networking offers the project, such as its kinds of hosts and whether a VLAN is free."""
     return await cloud.ask(ShowNetworkOffer(cloud.project))
 
 
 async def first(cloud: Cloud, request: Request[tuple[T, ...]]) -> T | None:
+    """Send a request for a list, and return its first item, or None if it is empty."""
     return next(iter(await cloud.ask(request)), None)
 
 
 async def _with_ids(cloud: Cloud, schema: Property, value: Any, tolerated: tuple[ErrorKind, ...]) -> Any:
+    """Return a value with ids in place of the names that its schema declares as references.
+
+    A name stays if resolving it fails with one of the `tolerated` kinds of error.
+    """
     if schema.refers_to and isinstance(value, str) and not UUID.fullmatch(value):  # the service checks an id's owner
         with ignoring(*tolerated):
             return await resolve(cloud, schema.refers_to, value)
     if schema.items and isinstance(value, list):
         return [await _with_ids(cloud, schema.items, each, tolerated) for each in value]
     if schema.fields and isinstance(value, dict):
-        return {
-            key: value.get(key) and await _with_ids(cloud, each, value[key], tolerated)
-            for key, each in schema.fields.items()
-        }
+        found = {}
+        for key, field in schema.fields.items():
+            given = value.get(key)
+            found[key] = await _with_ids(cloud, field, given, tolerated) if given else given
+        return found
     return value
 
 
@@ -111,6 +122,8 @@ def is_decided(schema: Property, value: Any) -> bool:
 
 
 class NetworkType(ResourceType):
+    """The steps of a Neutron or Octavia resource. A subclass gives `read`, `make`, `delete` and other hooks."""
+
     properties: Mapping[str, Property]
     quotas: tuple[str, ...] = ()
     volatile: tuple[str, ...] = ()
@@ -129,63 +142,87 @@ class NetworkType(ResourceType):
     # ------------------------------------------------------------------------------------------------ for subclasses
 
     def check(self, settings: Values) -> None:
-        """Raises BadProperty or SchedulerError. Only references may be unknown, and names are not resolved."""
+        """Check the settings without asking the cloud. Raises BadProperty or SchedulerError.
+
+        Only references may be unknown, and names are not resolved.
+        """
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
-        """As `check`, for what depends on the cloud."""
+        """Check in a plan what depends on the cloud. Raises BadProperty or SchedulerError.
+
+        Only references may be unknown. `old` is the resource that is updated, or None for a creation.
+        """
 
     async def read(self, resource: Resource) -> Values | None:
-        """Its attributes, or None if it is gone."""
+        """Return the resource's attributes as its API shows them, or None if it is gone."""
         raise NotImplementedError
 
     async def make(self, step: Step, settings: Values) -> None:
+        """Create the resource in the cloud from its settings. It can be repeated."""
         raise NotImplementedError
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
-        """`changes` is a `Changes`."""
+        """Update the resource in place. By default, `make` runs again.
+
+        `settings` has all settings. `changes` is a `Changes`: it has those that change, and gives None for any other.
+        """
         await self.make(step, settings)
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
-        """The differences that `compared` can't find."""
+        """Return the differences between the settings and the attributes `found` that `compared` can't find, by property."""
         return {}
 
     def clashes(self, found: Values, successor: Values) -> bool:
-        """Whether a replacement with these settings can't exist beside it."""
+        """Whether a replacement with the settings `successor` can't exist beside it. `found` has its own attributes."""
         return False
 
     async def give_way(self, step: Step, found: Values, successor: Values) -> None:
-        """Give up what clashes."""
+        """Give up what the replacement needs, when `clashes` says that both can't exist.
+
+        By default, delete the resource.
+        """
         await self.delete(step)
 
     # ------------------------------------------------------------------------------------------------------ settings
 
     def merged(self, properties: Values) -> dict[str, Any]:
+        """Return every setting: the properties with `value_specs` merged over them, and the defaults of unset ones."""
         specs = properties.get("value_specs") or {}
-        specs = dict.fromkeys(self._specs, specs) if isinstance(specs, Unknown) else specs
-        given = {key: each for source in (properties, specs) for key, each in source.items() if each is not None}
+        if isinstance(specs, Unknown):
+            specs = dict.fromkeys(self._specs, specs)
+        given = {key: each for key, each in properties.items() if each is not None}
+        given |= {key: each for key, each in specs.items() if each is not None}
         if isinstance(given.get("description"), str):
             given["description"] = one_line(given["description"])
         return {key: given.get(key, each.default) for key, each in self._fields.items()}
 
     async def settings(self, cloud: Cloud, properties: Values, name: str = "", *, strict: bool = False) -> Values:
-        """Unless `strict` is set, a name that can't be resolved stays."""
+        """Turn properties into settings: merged, with ids in place of names, and with `name` as the default name.
+
+        Unless `strict` is set, a name that can't be resolved stays.
+        """
         tolerated = () if strict else (ErrorKind.NOT_FOUND, ErrorKind.CONFLICT)
         found: dict[str, Any] = await _with_ids(cloud, self._schema, self.merged(properties), tolerated)
-        return found | {"name": found["name"] or name} if "name" in found else found
+        if "name" in found:
+            return found | {"name": found["name"] or name}
+        return found
 
     async def _wanted(self, step: Step) -> Values:
+        """Return the settings that a step must bring about. Raises for another project's `tenant_id` or an unknown name."""
         _check_owner(step, step.properties)
         return await self.settings(step, step.properties, step.default_name, strict=True)
 
     # -------------------------------------------------------------------------------------------------- the contract
 
     def validate(self, properties: Values) -> None:
+        """Check the name, the description and the tags, and run `check`, once all but references is known."""
         if not is_decided(self._schema, dict(properties)):
             return
         settings = self.merged(properties)
-        for key in filter(settings.get, ("name", "description")):
-            with blaming(key):
-                check_text(key, settings[key])
+        for key in ("name", "description"):
+            if settings.get(key):
+                with blaming(key):
+                    check_text(key, settings[key])
         if settings.get("tags"):
             with blaming("tags"):
                 check_tags(settings["tags"])
@@ -193,61 +230,89 @@ class NetworkType(ResourceType):
             self.check(settings)
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
-        before, after = self.merged(old), self.merged(new)
+        """Return the properties that force a replacement. A setting that changes through `value_specs` counts as that."""
+        before = self.merged(old)
+        after = self.merged(new)
         fixed = {key for key, each in self._fields.items() if each.on_change == "replace" and before[key] != after[key]}
         return {key if key in changed else "value_specs" for key in fixed}
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Check the owner and the references, run `foresee`, and count a creation toward the type's quotas."""
         _check_owner(preview, properties)
         await self._require_references(preview, properties, old)
         if is_decided(self._schema, dict(properties)):
             with blaming():
-                await self.foresee(preview, await self.settings(preview, properties), old)
-        return Demand(dict.fromkeys(() if old else self.quotas, 1))
+                settings = await self.settings(preview, properties)
+                await self.foresee(preview, settings, old)
+        return Demand() if old else Demand(dict.fromkeys(self.quotas, 1))
 
     async def _require_references(self, preview: Preview, properties: Values, old: Resource | None) -> None:
-        """The template's own check passes a name that any of its resources has, and an id that comes from one."""
+        """Have the plan check that each new reference in the properties names something that exists or is planned.
+
+        The template's own check passes a name that any of its resources has, and an id that comes from one.
+        """
         for name, schema in self.properties.items():
             value = properties.get(name)
-            if schema.refers_to and value and isinstance(value, str) and not (old and old.properties[name] == value):
+            if not (schema.refers_to and value and isinstance(value, str)):
+                continue
+            is_unchanged = old and old.properties[name] == value
+            if not is_unchanged:
                 await preview.require(schema.refers_to, value, name)
 
     async def create(self, step: Step) -> Outcome:
-        await self.make(step, await self._wanted(step))
+        """Make the resource from its settings, and read it back."""
+        settings = await self._wanted(step)
+        await self.make(step, settings)
         return await self._outcome(step)
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
-        settings, keys = await self._wanted(step), {*changed, *(self._specs if "value_specs" in changed else ())}
+        """Apply the changed settings with `change`, and read the resource back."""
+        settings = await self._wanted(step)
+        keys = set(changed)
+        if "value_specs" in changed:
+            keys.update(self._specs)
         await self.change(step, settings, Changes(settings, keys))
         return await self._outcome(step)
 
     async def _outcome(self, step: Step) -> Outcome:
-        if (found := await self.read(step)) is None:
+        """Read the resource's attributes at the end of a step. Raises ResourceFailed if it is gone."""
+        found = await self.read(step)
+        if found is None:
             raise ResourceFailed("it was deleted outside the stack")
         return Outcome(found, found.get("id", ""))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
-        if (found := await self.read(resource)) is None:
+        """Read the resource, and report how it differs from its settings. None if it is gone."""
+        found = await self.read(resource)
+        if found is None:
             return None
         settings = await self.settings(resource, resource.properties, resource.default_name)
-        keys = [key for key in ("name", "description", "tags", "admin_state_up", *self.compared) if key in found]
-        wanted = {**settings, "tags": sorted({*settings["tags"]})} if "tags" in settings else settings
-        actual = {key: found[key] for key in keys} | {"qos_policy": found.get("qos_policy_id") or ""}
+        wanted = dict(settings)
+        if "tags" in settings:
+            wanted["tags"] = sorted(set(settings["tags"]))
+        keys = ("name", "description", "tags", "admin_state_up", *self.compared)
+        actual = {key: found[key] for key in keys if key in found}
+        actual["qos_policy"] = found.get("qos_policy_id") or ""
         drift = differences(wanted, actual) | self.drift(settings, found)
-        if specs := [f"{key}: {drift.pop(key)}" for key in list(drift) if key not in self.properties]:
-            drift["value_specs"] = "; ".join(specs)
-        return Outcome(found, found.get("id", ""), differences=drift)
+        by_property = {key: text for key, text in drift.items() if key in self.properties}
+        if specs := [f"{key}: {text}" for key, text in drift.items() if key not in self.properties]:
+            by_property["value_specs"] = "; ".join(specs)
+        return Outcome(found, found.get("id", ""), differences=by_property)
 
     async def release(self, step: Step, successor: Values) -> None:
-        found, successor = await self.read(step), await self.settings(step, successor)
+        """Give up what the replacement needs, if both can't exist. The attributes are saved first, for `reclaim`."""
+        found = await self.read(step)
+        successor = await self.settings(step, successor)
         if found is not None and self.clashes(found, successor):
             check_not_retained(step)
             await step.save(released=step.data.get("released") or found)
             await self.give_way(step, found, successor)
 
     async def reclaim(self, step: Step) -> None:
+        """Restore the resource from its saved attributes, if `release` has given something up."""
         if before := step.data.get("released"):
-            await self.restore(step, await self._wanted(step), before)
+            settings = await self._wanted(step)
+            await self.restore(step, settings, before)
             await step.save(released=None)
 
     async def restore(self, step: Step, settings: Values, before: Values) -> None:
@@ -266,5 +331,7 @@ class Changes(dict[str, Any]):
 
 
 def _check_owner(cloud: Cloud, properties: Values) -> None:
-    if isinstance(owner := properties.get("tenant_id"), str) and owner not in ("", cloud.project):
+    """Raise BadProperty if `tenant_id` names another project than the stack's."""
+    owner = properties.get("tenant_id")
+    if isinstance(owner, str) and owner not in ("", cloud.project):
         raise BadProperty("a stack creates resources only in its own project; leave tenant_id out", "tenant_id")

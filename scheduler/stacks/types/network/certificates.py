@@ -52,16 +52,19 @@ def _expires_s(properties: Values) -> float:
 
 
 def _is_whole_certificate(content: bytes) -> bool:
+    """Whether a payload looks like a certificate with its private key, as PKCS#12 or PEM."""
     is_pkcs12 = content.startswith(b"\x30") and _PKCS12_VERSION in content[2:9]
     return is_pkcs12 or (b"PRIVATE KEY-----" in content and b"CERTIFICATE-----" in content)
 
 
 async def _store(step: Step, content: bytes, passphrase: str = "") -> None:
+    """Store a certificate with its key in the key manager, under the resource's id."""
     name = step.properties["name"] or step.default_name
     await step.ask(CreateCertificate(name, step.project, content, passphrase, any_name=True, id=step.id))
 
 
 async def _is_stored(resource: Resource) -> bool:
+    """Whether the key manager has a certificate with the resource's id."""
     return bool(await resource.ask(ListCertificates(resource.project, resource.id, with_balancers=False)))
 
 
@@ -91,6 +94,7 @@ class Secret(ResourceType):
     secret_attributes = ("decrypted_payload",)
 
     def validate(self, properties: Values) -> None:
+        """Check the expiration and the payload's encoding, as far as they are known. Raises BadProperty."""
         if not first_unknown(properties["expiration"]):
             _expires_s(properties)
         if first_unknown([properties["payload"], properties["payload_content_encoding"], properties["expiration"]]):
@@ -99,6 +103,7 @@ class Secret(ResourceType):
             raise BadProperty("a certificate has its own expiration; remove this one", "expiration")
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Raise BadProperty if a new secret has expired already. A secret counts toward no quota."""
         if old or first_unknown(properties["expiration"]):
             return Demand()
         if 0 < _expires_s(properties) <= preview.now_s():
@@ -106,6 +111,7 @@ class Secret(ResourceType):
         return Demand()
 
     async def create(self, step: Step) -> Outcome:
+        """Save the secret in the stack. A whole certificate is also stored in the key manager."""
         content = _content(step.properties)
         is_certificate = _is_whole_certificate(content)
         expires_s = _expires_s(step.properties)
@@ -123,9 +129,11 @@ class Secret(ResourceType):
         return Outcome({"status": "ACTIVE", "decrypted_payload": step.properties["payload"]})
 
     async def delete(self, step: Step) -> None:
+        """Delete the secret from the key manager, if it is a certificate there."""
         await or_none(step.ask(DeleteCertificate(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Return the last outcome, or None if the secret has expired or its certificate was deleted."""
         if resource.data.get("expires_s"):
             found = await or_none(resource.ask(ShowStackSecret(resource.id, resource.project)))
             return last if found else None
@@ -148,6 +156,7 @@ class CertificateContainer(ResourceType):
     attributes = {"status": "Always `ACTIVE`.", "container_ref": "Its URL in the Key Manager API."}
 
     async def create(self, step: Step) -> Outcome:
+        """Join the secrets with the certificate, its chain and its key, and store the whole in the key manager."""
         parts = [await _part(step, name) for name in _PARTS]
         passphrase = await _part(step, "private_key_passphrase_ref")
         await _store(step, b"\n".join(parts), passphrase.decode(errors="replace").rstrip("\r\n"))
@@ -173,6 +182,7 @@ async def _part(step: Step, name: str) -> bytes:
 
 
 def _container_outcome(resource: Resource) -> Outcome:
+    """Return the attributes of a certificate's container: its status and its URL."""
     return Outcome({"status": "ACTIVE", "container_ref": f"{resource.service_url}/keymanager/v1/secrets/{resource.id}"})
 
 
@@ -205,6 +215,7 @@ class GenericContainer(ResourceType):
     }
 
     def validate(self, properties: Values) -> None:
+        """Check the number of secrets and the length of names, and that none is listed twice. Raises BadProperty."""
         _check_name(properties["name"], "name")
         secrets = properties["secrets"] if isinstance(properties["secrets"], list) else []
         if len(secrets) > CONTAINED_MAX:
@@ -220,6 +231,7 @@ class GenericContainer(ResourceType):
                 seen.add((key, each[key]))
 
     async def create(self, step: Step) -> Outcome:
+        """Check that the secrets exist, and save their ids by name. The container exists only in the stack."""
         ids = {each["name"]: await _secret_id(step, each) for each in step.properties["secrets"]}
         await step.save(name=step.properties["name"] or step.default_name, secrets=ids)
         root = f"{step.service_url}/keymanager/v1"
@@ -233,6 +245,7 @@ class GenericContainer(ResourceType):
 
 
 def _check_name(name: object, *path: str | int) -> None:
+    """Raise BadProperty at `path` if a name is too long."""
     if isinstance(name, str) and len(name) > NAME_CHARS_MAX:
         raise BadProperty(f"a name has at most {NAME_CHARS_MAX} characters; shorten it", *path)
 

@@ -36,26 +36,35 @@ _LINK: Final = ("port_id", "server_id", "router_id", "fixed_ip_address")
 
 
 async def _view(cloud: Cloud, floating_id: str | None) -> Values | None:
-    found = await first(cloud, requests.ListFloatingIps(cloud.project, floating_id)) if floating_id else None
+    """Return a floating IP's attributes, both Neutron's and Nova's. None if it is gone, or no id is given."""
+    if not floating_id:
+        return None
+    found = await first(cloud, requests.ListFloatingIps(cloud.project, floating_id))
     if found is None:
         return None
     return floating_ip_view(found) | {"ip": found.record.name, "pool": found.network, "server_id": found.server_id}
 
 
 class _Routed(NetworkType):
+    """What floating IPs and their associations share: they need a router between the port and the external network."""
+
     volatile = _LINK
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        """Return the keys of the routers' interfaces and gateways, and of the subnets on the external network."""
         return [*ROUTED, ("subnet on", properties.get("floating_network"))]
 
     def check(self, settings: Values) -> None:
+        """Check the addresses' syntax, and that a fixed address comes with a port. Raises BadProperty."""
         if settings.get("fixed_ip_address") and not settings["port_id"]:
             raise BadProperty("fixed_ip_address needs port_id", "fixed_ip_address")
-        for key in filter(settings.get, ("fixed_ip_address", "floating_ip_address")):
-            with blaming(key):
-                parse_address(settings[key])
+        for key in ("fixed_ip_address", "floating_ip_address"):
+            if settings.get(key):
+                with blaming(key):
+                    parse_address(settings[key])
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        """Return how the port, server or fixed address that it leads to differs from the settings that name one."""
         return differences(settings, {key: found[key] for key in _LINK if settings.get(key)})
 
 
@@ -75,9 +84,11 @@ class FloatingIp(_Routed):
     quotas = ("floating_ips",)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        """Check that the floating IP's network is external. Raises BadProperty."""
         await check_external(preview, settings["floating_network"], "floating_network")
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the address of a new floating IP, and its link to a new port, for a plan."""
         drafts: list[Draft] = []
         if old is None:
             wanted = {"subnet": properties["floating_subnet"], "ip_address": properties["floating_ip_address"]}
@@ -92,30 +103,38 @@ class FloatingIp(_Routed):
         return await _view(resource, resource.id)
 
     async def make(self, step: Step, settings: Values) -> None:
-        where = settings["floating_ip_address"] or "", step.project, settings["floating_network"]
-        await step.ask(
-            requests.CreateFloatingIp(*where, settings["floating_subnet"] or "", notes=notes_of(settings), id=step.id)
+        """Allocate the floating IP, and associate it with its port if it has one."""
+        address = settings["floating_ip_address"] or ""
+        subnet = settings["floating_subnet"] or ""
+        create = requests.CreateFloatingIp(
+            address, step.project, settings["floating_network"], subnet, notes=notes_of(settings), id=step.id
         )
+        await step.ask(create)
         if settings["port_id"]:
             await self.change(step, settings, settings)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        """Send the changed description and association. It waits a while for a router that reaches the port."""
         update = requests.UpdateFloatingIp(step.id, step.project, notes=notes_of(changes))
         if changes.keys() & _LINK:
             update = replace(update, port=settings["port_id"] or "", fixed_address=settings["fixed_ip_address"] or "")
         await ask_patiently(step, update, NoRouter)
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement asks for the same port or the same floating address."""
         return any(found[key] and found[key] == successor.get(key) for key in ("port_id", "floating_ip_address"))
 
     async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+        """Delete the floating IP if its replacement asks for its address. Else only disassociate it from its port."""
         if found["ip"] == successor["floating_ip_address"]:
             await self.delete(step)
         else:
             await step.ask(requests.UpdateFloatingIp(step.id, step.project, ""))
 
     async def restore(self, step: Step, settings: Values, before: Values) -> None:
-        await self.make(step, {**settings, **{key: before[key] for key in (*_LINK, "floating_ip_address")}})
+        """Give the floating IP the address and the association that it had, and allocate it again if it was deleted."""
+        earlier = {key: before[key] for key in (*_LINK, "floating_ip_address")}
+        await self.make(step, {**settings, **earlier})
 
     async def delete(self, step: Step) -> None:
         await or_none(step.ask(requests.DeleteFloatingIp(step.id, step.project, detach=True)))
@@ -129,22 +148,28 @@ class NovaFloatingIp(FloatingIp):
     attributes = {"ip": "The address.", "pool": "The name of its network."}
 
     async def _network(self, cloud: Cloud) -> str:
-        found = [each.record.id for each in await cloud.ask(ListNetworks(cloud.project)) if each.record.external]
+        """Return the id of the only external network. Raises BadProperty if there is none, or several."""
+        networks = await cloud.ask(ListNetworks(cloud.project))
+        found = [each.record.id for each in networks if each.record.external]
         if len(found) != 1:
             raise BadProperty(f"this cloud has {len(found)} external networks; name one as pool")
         return found[0]
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
-        await check_external(preview, settings["pool"] or await self._network(preview), "pool")
+        """Check that the network in `pool` is external, or else that there is exactly one such. Raises BadProperty."""
+        network = settings["pool"] or await self._network(preview)
+        await check_external(preview, network, "pool")
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
-        draft = await port_draft(preview, preview.key, properties["pool"] or await self._network(preview), None)
+        """Draft the floating IP's address on its external network for a plan."""
+        network = properties["pool"] or await self._network(preview)
+        draft = await port_draft(preview, preview.key, network, None)
         return [replace(draft, role="floating")]
 
     async def make(self, step: Step, settings: Values) -> None:
-        await step.ask(
-            requests.CreateFloatingIp("", step.project, settings["pool"] or await self._network(step), id=step.id)
-        )
+        """Allocate a floating IP on the network in `pool`, or else on the only external one."""
+        network = settings["pool"] or await self._network(step)
+        await step.ask(requests.CreateFloatingIp("", step.project, network, id=step.id))
 
 
 class Association(_Routed):
@@ -153,38 +178,54 @@ class Association(_Routed):
     name = "OS::Neutron::FloatingIPAssociation"
     is_link = True
     properties = {"floatingip_id": _FLOATING, "port_id": replace(_PORT, required=True), "fixed_ip_address": _FIXED}
-    floating_key, target_key = "floatingip_id", "port_id"
+    floating_key = "floatingip_id"
+    target_key = "port_id"
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the link from the floating IP to its port or server for a plan."""
         floating = await preview.key_of("neutron.floatingip", properties[self.floating_key])
         constraint = self.properties[self.target_key].refers_to
         is_port = self.target_key == "port_id"
-        return [
-            LinkDraft(floating, await preview.key_of(constraint, properties[self.target_key], of_attribute=is_port))
-        ]
+        target = await preview.key_of(constraint, properties[self.target_key], of_attribute=is_port)
+        return [LinkDraft(floating, target)]
 
     async def read(self, resource: Resource) -> Values | None:
+        """Return the port, server, router and fixed address that the saved floating IP leads to. None if it is gone."""
         found = await _view(resource, resource.data.get("floating"))
         return {key: found[key] for key in _LINK} if found else None
 
     async def make(self, step: Step, settings: Values) -> None:
-        floating, target = settings[self.floating_key], settings[self.target_key]
+        """Associate the floating IP with the port or server. An earlier floating IP of this resource is let go first.
+
+        The data key `own` lists the targets that this resource has set, which `delete` may undo. An association that was
+        there before is not among them.
+        """
+        floating = settings[self.floating_key]
+        target = settings[self.target_key]
         if step.data.get("floating") not in (None, floating):
             await self.delete(step)
-        # Until the request has succeeded, the address may still lead to the earlier target.
-        now, own = (await _view(step, floating) or {}).get(self.target_key), step.data.get("own", ())
-        await step.save(floating=floating, own=[now] * (now in own) + [target] * (now != target or bool(own)))
+        found = await _view(step, floating) or {}
+        present = found.get(self.target_key)
+        earlier = step.data.get("own", ())
+        own = []
+        if present in earlier:  # until the request has succeeded, the address may still lead there
+            own.append(present)
+        if present != target or earlier:
+            own.append(target)
+        await step.save(floating=floating, own=own)
         attach = requests.UpdateFloatingIp if self.target_key == "port_id" else requests.AttachFloatingIp
-        await ask_patiently(
-            step, attach(floating, step.project, target, settings.get("fixed_ip_address") or ""), NoRouter
-        )
-        await step.save(own=[target] * (target in step.data["own"]))
+        request = attach(floating, step.project, target, settings.get("fixed_ip_address") or "")
+        await ask_patiently(step, request, NoRouter)
+        await step.save(own=[target] if target in step.data["own"] else [])
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Return True: an association is always undone before its replacement is made."""
         return True
 
     async def delete(self, step: Step) -> None:
-        if (found := await self.read(step)) and found[self.target_key] in step.data["own"]:
+        """Disassociate the floating IP, if it still leads to a target that this resource has set."""
+        found = await self.read(step)
+        if found and found[self.target_key] in step.data["own"]:
             await or_none(step.ask(requests.UpdateFloatingIp(step.data["floating"], step.project, "")))
         await step.save(own=[])
 
@@ -197,7 +238,8 @@ class NovaAssociation(Association):
         "floating_ip": _FLOATING,
         "server_id": updatable("string", "The server.", required=True, refers_to="nova.server"),
     }
-    floating_key, target_key = "floating_ip", "server_id"
+    floating_key = "floating_ip"
+    target_key = "server_id"
 
 
 TYPES: Final = (FloatingIp(), NovaFloatingIp(), Association(), NovaAssociation())

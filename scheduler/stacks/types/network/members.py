@@ -58,41 +58,55 @@ class PoolMember(OctaviaType):
         "tags": TAGS,
     }
     attributes = shown("address operating_status")
-    record, table, view = MemberRecord, octavia.MEMBER, staticmethod(octavia.member)
+    record = MemberRecord
+    table = octavia.MEMBER
+    view = staticmethod(octavia.member)
     compared = ("weight",)
 
     def check(self, settings: Values) -> None:
-        for key in filter(settings.get, ("address", "monitor_address")):
-            with blaming(key):
-                parse_address(settings[key])
+        """Check that the member's address and monitor address are IP addresses. Raises BadProperty."""
+        for key in ("address", "monitor_address"):
+            if settings.get(key):
+                with blaming(key):
+                    parse_address(settings[key])
 
     async def make(self, step: Step, settings: Values) -> None:
-        where = settings["address"], settings["protocol_port"], "", settings["subnet"] or ""
-        new = wanted.NewMember(*where, wanted.MemberSettings(**self.values(settings)))
-        await step.ask(
-            requests.AddMembers(*await key_of(step, settings["pool"]), (new,), settings["pool"], ids=(step.id,))
-        )
+        """Add the member to its pool."""
+        member_settings = wanted.MemberSettings(**self.values(settings))
+        subnet = settings["subnet"] or ""
+        new = wanted.NewMember(settings["address"], settings["protocol_port"], "", subnet, member_settings)
+        key = await key_of(step, settings["pool"])
+        await step.ask(requests.AddMembers(*key, (new,), settings["pool"], ids=(step.id,)))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        """Send the member's changed settings, such as its weight."""
         new = wanted.MemberSettings(**self.values(changes))
-        await step.ask(requests.UpdateMember(*await key_of(step, step.id), step.id, settings=new))
+        key = await key_of(step, step.id)
+        await step.ask(requests.UpdateMember(*key, step.id, settings=new))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Read the member and its differences, and report a failed health check as a fault. None if it is gone."""
         found = await super().observe(resource, last)
         if found is None or found.attributes["operating_status"] != "ERROR":
             return found
-        return replace(found, fault=f"it fails its health check: {found.attributes['ringstead:problem'] or 'down'}")
+        problem = found.attributes["ringstead:problem"] or "down"
+        return replace(found, fault=f"it fails its health check: {problem}")
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement has the same address and port in the same pool."""
         other = successor["pool"], str(parse_address(successor["address"])), successor["protocol_port"]
         return (found["pool_id"], found["address"], found["protocol_port"]) == other
 
     async def give_way(self, step: Step, found: Values, successor: Values) -> None:
-        await step.ask(requests.RemoveMember(*await key_of(step, step.id), step.id))
+        """Remove the member from its pool at once, without waiting for open requests."""
+        key = await key_of(step, step.id)
+        await step.ask(requests.RemoveMember(*key, step.id))
 
     async def delete(self, step: Step) -> None:
+        """Disable the member, give open requests `DRAIN_S` to end, and remove it from its pool."""
         with ignoring(ErrorKind.NOT_FOUND):
-            key, off = await key_of(step, step.id), wanted.MemberSettings(enabled=False)
+            key = await key_of(step, step.id)
+            off = wanted.MemberSettings(enabled=False)
             await step.ask(requests.UpdateMember(*key, step.id, settings=off, confirmed=True))
             await trio.sleep(DRAIN_S)
             await step.ask(requests.RemoveMember(*key, step.id))
@@ -117,9 +131,12 @@ class HealthMonitor(OctaviaType):
         "tenant_id": OWNER,
     }
     attributes = shown("pools")
-    record, table, view = MonitorRecord, octavia.MONITOR, staticmethod(octavia.monitor)
+    record = MonitorRecord
+    table = octavia.MONITOR
+    view = staticmethod(octavia.monitor)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        """Check by the service's rules that the monitor's settings fit each other and its pool's protocol."""
         usual = "UDP" if settings["type"] == "UDP-CONNECT" else "TCP"
         protocol = await protocol_of(preview, "octavia.pool", settings["pool"]) or usual
         draft = MonitorRecord(id="monitor", balancer_id="", pool_id="pool", kind=settings["type"])
@@ -127,24 +144,31 @@ class HealthMonitor(OctaviaType):
         check_parts(draft, MemberPoolRecord(id="pool", balancer_id="", protocol=protocol))
 
     async def make(self, step: Step, settings: Values) -> None:
+        """Add the monitor to its pool."""
         new = wanted.NewMonitor(settings["type"], wanted.MonitorSettings(**self.values(settings)))
-        await step.ask(requests.AddMonitor(*await key_of(step, settings["pool"]), settings["pool"], new, id=step.id))
+        key = await key_of(step, settings["pool"])
+        await step.ask(requests.AddMonitor(*key, settings["pool"], new, id=step.id))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        """Send the monitor's changed settings, unless it is gone."""
         if found := await self.read(step):
             new = wanted.MonitorSettings(**self.values(changes))
-            await step.ask(requests.UpdateMonitor(*await key_of(step, step.id), found["pool_id"], new))
+            key = await key_of(step, step.id)
+            await step.ask(requests.UpdateMonitor(*key, found["pool_id"], new))
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        """Return how the monitor's timing and HTTP settings differ from the wanted ones."""
         return differences(settings, {key: found[key] for key in self.table if found.get(key) is not None})
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement is for the same pool, which can have only one monitor."""
         return bool(found["pool_id"] == successor["pool"])
 
     async def delete(self, step: Step) -> None:
         if found := await self.read(step):
             with ignoring(ErrorKind.NOT_FOUND):
-                await step.ask(requests.RemoveMonitor(*await key_of(step, step.id), found["pool_id"]))
+                key = await key_of(step, step.id)
+                await step.ask(requests.RemoveMonitor(*key, found["pool_id"]))
 
 
 TYPES: Final = (PoolMember(), HealthMonitor())

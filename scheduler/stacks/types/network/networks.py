@@ -44,14 +44,17 @@ _MTU: Final = updatable("integer", minimum=subnets.MTU_MIN, maximum=subnets.MTU_
 
 
 def _is_provided(settings: Values) -> bool:
+    """Whether the settings are those of a provider network: it is flat, or names its physical network or segment."""
     return bool(settings[TYPE] == "flat" or settings[PHYSICAL] or settings[SEGMENT])
 
 
 def _new_network(settings: Values) -> NewNetwork:
+    """Translate a network's settings into a `NewNetwork`: a VXLAN, a flat network, or a VLAN."""
     wanted = NewNetwork(
         protection=Protection.NONE, shared=settings["shared"], external=settings[EXTERNAL], mtu=settings["mtu"] or 0
     )
-    physical, segment = settings[PHYSICAL] or "", settings[SEGMENT]
+    physical = settings[PHYSICAL] or ""
+    segment = settings[SEGMENT]
     if settings[TYPE] == "vxlan":
         return replace(wanted, overlay=True, vni=segment or 0, device=physical)
     if settings[TYPE] == "flat":
@@ -60,11 +63,14 @@ def _new_network(settings: Values) -> NewNetwork:
 
 
 def _kind_of(settings: Values) -> Any:
-    """The `kind` of a project's network."""
-    return "overlay" if settings[TYPE] == "vxlan" else settings[TYPE] or ""
+    """Return the `kind` that requests take for a project's network, such as `overlay`. Empty lets the cloud choose."""
+    if settings[TYPE] == "vxlan":
+        return "overlay"
+    return settings[TYPE] or ""
 
 
 def _check_of(settings: Values, project: str) -> requests.CheckNetwork:
+    """Return the request that asks whether the cloud would create a network with these settings."""
     wanted = _new_network(settings)
     check = requests.CheckNetwork(project, settings["port_security_enabled"])
     if _is_provided(settings):
@@ -73,7 +79,7 @@ def _check_of(settings: Values, project: str) -> requests.CheckNetwork:
 
 
 def _draft(settings: Values, project: str, offer: NetworkOffer) -> NetworkRecord:
-    """The record that a network would have, apart from its id and tag. Raises RequestError."""
+    """Return the record that a network would have, apart from its id and tag. Raises RequestError."""
     wanted = _new_network(settings)
     if not _is_provided(settings):
         overlay = wanted.overlay or (not settings[TYPE] and offer.is_libvirt_only)
@@ -84,10 +90,12 @@ def _draft(settings: Values, project: str, offer: NetworkOffer) -> NetworkRecord
 
 
 async def network_of(preview: Preview, reference: Any) -> NetworkRecord | None:
-    """The network that a plan refers to, as a draft if it is planned. None if that is not known."""
+    """Return the record of the network that a plan refers to, as a draft if it is planned. None if that is not known."""
     if isinstance(reference, str):
         network_id = await or_none(resolve(preview, "neutron.network", reference))
-        found = await first(preview, requests.ListNetworks(preview.project, network_id)) if network_id else None
+        if not network_id:
+            return None
+        found = await first(preview, requests.ListNetworks(preview.project, network_id))
         return found.record if found else None
     kind, properties = preview.planned(reference) or (None, {})
     if not isinstance(kind, Net) or first_unknown(dict(properties)):
@@ -119,38 +127,57 @@ class Net(NetworkType):
         ),
     }
     attributes = shown("status name subnets admin_state_up tenant_id port_security_enabled mtu qos_policy_id")
-    quotas, volatile, compared = ("networks",), ("subnets",), ("shared", "mtu", EXTERNAL)
+    quotas = ("networks",)
+    volatile = ("subnets",)
+    compared = ("shared", "mtu", EXTERNAL)
 
     def check(self, settings: Values) -> None:
+        """Check that the name has no equals sign, and that a flat network names its physical one. Raises BadProperty."""
         if "=" in (settings["name"] or ""):
             raise BadProperty("a network's name can't contain an equals sign", "name")
         if settings[TYPE] == "flat" and not settings[PHYSICAL]:
             raise BadProperty(f"a flat network needs {PHYSICAL}", "value_specs" if self._specs else PHYSICAL)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        """Check that the user may have such a network, and that the cloud's hosts can carry it. Raises BadProperty."""
         offer = await offer_of(preview)
-        draft, before = _draft(settings, preview.project, offer), self.merged(old.properties if old else {})
-        if not offer.is_operator and any(
-            settings[key] != before[key] for key in ("shared", EXTERNAL, PHYSICAL, SEGMENT)
-        ):
+        draft = _draft(settings, preview.project, offer)
+        before = self.merged(old.properties if old else {})
+        needs_operator = any(settings[key] != before[key] for key in ("shared", EXTERNAL, PHYSICAL, SEGMENT))
+        if needs_operator and not offer.is_operator:
             raise BadProperty("only administrators may set up a shared, external or provider network")
-        if draft.vlan and not (old or _is_provided(settings) or offer.has_free_vlan):
+        needs_free_vlan = draft.vlan and not old and not _is_provided(settings)
+        if needs_free_vlan and not offer.has_free_vlan:
             raise BadProperty("this cloud has no free VLAN for projects; use a shared network, or ask an administrator")
+        is_on_libvirt = offer.has_libvirt if draft.vni or _is_provided(settings) else offer.is_libvirt_only
         asked = {"vxlan": draft.vni, "mtu": draft.mtu, "admin_state_up": not settings["admin_state_up"]}
         for feature, is_asked in asked.items():
-            if is_asked and not (offer.has_libvirt if draft.vni or _is_provided(settings) else offer.is_libvirt_only):
+            if is_asked and not is_on_libvirt:
                 raise BadProperty(f"only libvirt hosts can have a network with {feature}; leave it out")
         if old is None:
             await preview.ask(_check_of(settings, preview.project))
 
     async def read(self, resource: Resource) -> Values | None:
+        """Return the network's attributes, or None if it is gone. Only a provider network shows its provider fields."""
         found = await first(resource, requests.ListNetworks(resource.project, resource.id))
-        return network_view(found, admin=_is_provided(self.merged(resource.properties))) if found else None
+        if not found:
+            return None
+        settings = self.merged(resource.properties)
+        return network_view(found, admin=_is_provided(settings))
 
     async def make(self, step: Step, settings: Values) -> None:
-        wanted, protected = _new_network(settings), settings["port_security_enabled"]
-        common = {"name": settings["name"], "project": step.project, "notes": notes_of(settings), "any_name": True}
-        common |= {"qos_policy": settings["qos_policy"], "up": settings["admin_state_up"], "id": step.id}
+        """Create a provider network or a project's network, and wait for its task."""
+        wanted = _new_network(settings)
+        protected = settings["port_security_enabled"]
+        common = {
+            "name": settings["name"],
+            "project": step.project,
+            "notes": notes_of(settings),
+            "any_name": True,
+            "qos_policy": settings["qos_policy"],
+            "up": settings["admin_state_up"],
+            "id": step.id,
+        }
         if _is_provided(settings):
             made = await step.ask(requests.CreateNetwork(wanted=wanted, usual_protection=protected, **common))
         else:
@@ -159,17 +186,19 @@ class Net(NetworkType):
         await finish(step, made.task_id)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        """Send the network's changed settings, such as its name, sharing and MTU."""
         access = changes["name"], changes["shared"], changes[EXTERNAL]
         traffic = changes["qos_policy"], changes["mtu"], changes["admin_state_up"]
         await step.ask(requests.UpdateNetwork(step.id, step.project, *access, notes_of(changes), *traffic))
 
     async def delete(self, step: Step) -> None:
-        if (found := await first(step, requests.ListNetworks(step.project, step.id))) is None:
+        """Delete the network, and wait for its task. Raises ResourceFailed while it has a subnet."""
+        found = await first(step, requests.ListNetworks(step.project, step.id))
+        if found is None:
             return
-        for each in found.subnets:
-            raise ResourceFailed(
-                f"the network still has subnet {shown_name(each.record)}; delete that first, or retain the network"
-            )
+        if found.subnets:
+            subnet = shown_name(found.subnets[0].record)
+            raise ResourceFailed(f"the network still has subnet {subnet}; delete that first, or retain the network")
         if deleted := await or_none(step.ask(requests.DeleteNetwork(step.id, step.project))):
             await finish(step, deleted.task_id)
 

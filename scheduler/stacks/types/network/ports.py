@@ -27,7 +27,7 @@ from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePo
 from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
-from scheduler.stacks.types.lookups import ask_patiently, differences, finish, ignoring, or_none
+from scheduler.stacks.types.lookups import ask_patiently, differences, ignoring, or_none, run
 from scheduler.stacks.types.network.base import (
     ENABLED,
     NAME,
@@ -64,17 +64,30 @@ EXTRA_PROPERTIES: Final = {
 
 
 def wanted_addresses(fixed_ips: list[Values] | None) -> tuple[WantedAddress, ...]:
-    """In their canonical text. Raises RequestError."""
-    named = ((each.get("subnet") or "", each.get("ip_address") or "") for each in fixed_ips or ())
-    return tuple(WantedAddress(subnet, ip and str(parse_address(ip))) for subnet, ip in named if subnet or ip)
+    """Return the subnets and addresses that `fixed_ips` asks for, with canonical texts. Raises RequestError."""
+    found = []
+    for each in fixed_ips or ():
+        subnet = each.get("subnet") or ""
+        address = each.get("ip_address") or ""
+        if address:
+            address = str(parse_address(address))
+        if subnet or address:
+            found.append(WantedAddress(subnet, address))
+    return tuple(found)
 
 
 def _pair(pair: Values) -> WantedPair:
+    """Turn an item of `allowed_address_pairs` into its form in requests."""
     return WantedPair(pair["ip_address"], pair["mac_address"] or "")
 
 
 def _draft(settings: Values, mac: str = "") -> PortRecord:
-    port = PortRecord("", "", "", "", 0, parse_mac(mac or settings["mac_address"] or mac_of_port("")))
+    """Return a made-up port record with the MAC, security settings and QoS policy of these settings, for checks.
+
+    `mac` overrides the settings' MAC. Raises RequestError for a wrong MAC or address pair.
+    """
+    mac = parse_mac(mac or settings["mac_address"] or mac_of_port(""))
+    port = PortRecord("", "", "", "", 0, mac)
     return replace(
         port,
         group_ids=tuple(settings["security_groups"] or ()),
@@ -85,7 +98,7 @@ def _draft(settings: Values, mac: str = "") -> PortRecord:
 
 
 async def new_port(cloud: Cloud, port_id: str, name: str, properties: Values) -> CreatePort:
-    """The request for a port with these properties, of which any but `network` may be missing."""
+    """Return the request that creates a port with these properties, of which any but `network` may be missing."""
     settings = await PORT.settings(cloud, properties, name, strict=True)
     return CreatePort(
         settings["name"],
@@ -107,20 +120,21 @@ async def new_port(cloud: Cloud, port_id: str, name: str, properties: Values) ->
 
 
 async def check_address(preview: Preview, wanted: WantedAddress) -> None:
-    """RequestError if the address is outside its subnet, which may be a planned one."""
+    """Raise RequestError if the address is outside its subnet, which may be a planned one."""
     if not (wanted.subnet_id and wanted.address):
         return
-    cidr = (preview.planned(wanted.subnet_id) or (None, {}))[1].get("cidr")
-    if isinstance(wanted.subnet_id, str) and (
-        found := await first(preview, ListSubnets(preview.project, wanted.subnet_id))
-    ):
-        cidr = found.record.cidr
+    _, planned = preview.planned(wanted.subnet_id) or (None, {})
+    cidr = planned.get("cidr")
+    if isinstance(wanted.subnet_id, str):
+        found = await first(preview, ListSubnets(preview.project, wanted.subnet_id))
+        if found:
+            cidr = found.record.cidr
     if cidr and isinstance(cidr, str):
         host_address(wanted.address, ip_network(cidr.strip(), strict=False))
 
 
 async def port_draft(preview: Preview, key: str, network: object, fixed_ips: object) -> PortDraft:
-    """Draft something with these `fixed_ips` on a network. It is not certain if one of them is not known."""
+    """Draft for a plan a port, or the like, with these `fixed_ips` on a network. It is not certain if one is not known."""
     draft = PortDraft(key, await preview.key_of("neutron.network", network))
     if not isinstance(fixed_ips, list | None) or not all(isinstance(each, dict) for each in fixed_ips or ()):
         return replace(draft, is_certain=False)
@@ -145,39 +159,49 @@ def with_extras(draft: PortDraft, properties: Values) -> PortDraft:
     )
 
 
-def _next_addresses(settings: Values, found: Values, subnets: list[Values]) -> tuple[WantedAddress, ...]:
-    """Where only a subnet is named, or nothing, the port keeps the address that it has."""
+def _next_addresses(settings: Values, found: Values, subnets: Sequence[Values]) -> tuple[WantedAddress, ...]:
+    """Return the addresses that an existing port should have. `found` has its attributes, and `subnets` its network's.
+
+    Where only a subnet is named, or nothing, the port keeps the address that it has. If it has none either, it gets one
+    from the first subnet of each IP version.
+    """
     held = [WantedAddress(each["subnet_id"], each["ip_address"]) for each in found["fixed_ips"]]
     usual = {each["ip_version"]: WantedAddress(each["id"]) for each in reversed(subnets)}
-    wanted = [*(wanted_addresses(settings["fixed_ips"]) or held or usual.values())]
+    wanted = list(wanted_addresses(settings["fixed_ips"]) or held or usual.values())
     for each in held:
-        if WantedAddress(each.subnet_id) in wanted and all(other.address != each.address for other in wanted):
-            wanted[wanted.index(WantedAddress(each.subnet_id))] = each
+        any_in_subnet = WantedAddress(each.subnet_id)
+        is_named = any(other.address == each.address for other in wanted)
+        if any_in_subnet in wanted and not is_named:
+            wanted[wanted.index(any_in_subnet)] = each
     return () if settings["no_fixed_ips"] else tuple(wanted)
 
 
 async def _leave_users(step: Step) -> None:
+    """Unplug the port from its server and disassociate its floating IPs. They are saved first, as `users`."""
     port = await first(step, ListPorts(step.project, id=step.id))
     if port is None or port.router or port.is_vip:
         return
-    floating = [
-        each.record.id for each in await step.ask(ListFloatingIps(step.project)) if each.record.port_id == step.id
-    ]
-    await step.save(users=step.data.get("users") or {"server": port.record.server_id, "floating": floating})
-    if server := port.record.server_id:
-        await finish(step, (await step.ask(RemoveCard(server, step.project, step.id))).task_id)
+    all_floating = await step.ask(ListFloatingIps(step.project))
+    floating = [each.record.id for each in all_floating if each.record.port_id == step.id]
+    server = port.record.server_id
+    await step.save(users=step.data.get("users") or {"server": server, "floating": floating})
+    if server:
+        await run(step, RemoveCard(server, step.project, step.id))
     for each in floating:
         await step.ask(UpdateFloatingIp(each, step.project, ""))
 
 
 async def _return_to_users(step: Step) -> None:
-    if not (users := step.data.get("users")) or not (port := await first(step, ListPorts(step.project, id=step.id))):
+    """Plug the port into its saved server again, and associate its saved floating IPs, as far as they still exist."""
+    users = step.data.get("users")
+    if not users:
+        return
+    port = await first(step, ListPorts(step.project, id=step.id))
+    if not port:
         return
     if users["server"] and not port.record.server_id:
         with ignoring(ErrorKind.NOT_FOUND):
-            await finish(
-                step, (await step.ask(AddCard(users["server"], step.project, NewNic("", port=step.id)))).task_id
-            )
+            await run(step, AddCard(users["server"], step.project, NewNic("", port=step.id)))
     for each in users["floating"]:
         await or_none(ask_patiently(step, UpdateFloatingIp(each, step.project, step.id), NoRouter))
     await step.save(users=None)
@@ -209,30 +233,39 @@ class Port(NetworkType):
         "port_security_enabled": ("security_groups",),
         "value_specs": ("description", "port_security_enabled", "security_groups"),
     }
-    quotas, volatile = ("ports",), ("device_id", "device_owner", "subnets", "network")
+    quotas = ("ports",)
+    volatile = ("device_id", "device_owner", "subnets", "network")
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
+        """Return the key of the subnets on the port's network."""
         return [("subnet on", properties["network"])]
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
+        """Return the properties that force a replacement. With REPLACE_ALWAYS, `replacement_policy` is always one."""
         always = {"replacement_policy"} if new["replacement_policy"] == "REPLACE_ALWAYS" else set()
         return super().replacing(old, new, changed) | always
 
     def check(self, settings: Values) -> None:
+        """Check the port's addresses and their number, its MAC and its address pairs."""
         with blaming("fixed_ips"):
             count = len(wanted_addresses(settings["fixed_ips"]))
-        if count > (0 if settings["no_fixed_ips"] else ADDRESSES_MAX):
+        count_max = 0 if settings["no_fixed_ips"] else ADDRESSES_MAX
+        if count > count_max:
             raise BadProperty(f"a port has at most {ADDRESSES_MAX} addresses, and none with no_fixed_ips", "fixed_ips")
         if settings["mac_address"] or settings["allowed_address_pairs"]:
             _draft(settings)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+        """Check that the addresses are in their subnets, and that the network and the hosts allow the port's security."""
         for index, each in enumerate(wanted_addresses(settings["fixed_ips"])):
             with blaming("fixed_ips", index):
                 await check_address(preview, each)
-        if (network := await network_of(preview, settings["network"])) is None:
+        network = await network_of(preview, settings["network"])
+        if network is None:
             return
-        port, plain, offer = _draft(settings), PortRecord("", "", "", "", 0, ""), await offer_of(preview)
+        port = _draft(settings)
+        plain = PortRecord("", "", "", "", 0, "")
+        offer = await offer_of(preview)
         if network.project != preview.project and not old:
             if not network.shared:
                 raise BadProperty(f"network {network.name} is not shared; reach it through a router", "network")
@@ -251,25 +284,34 @@ class Port(NetworkType):
                     check_enforceable(rule for each in port.group_ids for rule in planned_rules(preview, each))
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the port for a plan, if it is new or its addresses change."""
         if not has_changed(old, properties, "fixed_ips", "no_fixed_ips"):
             return ()
         draft = await port_draft(preview, preview.key, properties["network"], properties["fixed_ips"])
         return [with_extras(draft, properties)]
 
     async def read(self, resource: Resource) -> Values | None:
+        """Return the port's attributes, with its subnets and its network. None if it is gone."""
         port = await first(resource, ListPorts(resource.project, id=resource.id))
-        if port is None or (network := await first(resource, ListNetworks(resource.project, port.network.id))) is None:
+        if port is None:
             return None
-        subnets = [
-            subnet_view(each) for ip in port.addresses for each in network.subnets if each.record.id == ip.subnet_id
-        ]
+        network = await first(resource, ListNetworks(resource.project, port.network.id))
+        if network is None:
+            return None
+        subnets = []
+        for address in port.addresses:
+            subnets += [subnet_view(each) for each in network.subnets if each.record.id == address.subnet_id]
         return port_view(port) | {"subnets": subnets, "network": network_view(network, admin=False)}
 
     async def make(self, step: Step, settings: Values) -> None:
-        await step.ask(await new_port(step, step.id, step.default_name, settings))
+        """Create the port under the resource's id."""
+        request = await new_port(step, step.id, step.default_name, settings)
+        await step.ask(request)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
-        if (found := await self.read(step)) is None:
+        """Send the port's changed settings. Then give it its new addresses, if they change."""
+        found = await self.read(step)
+        if found is None:
             return
         update = UpdatePort(
             step.id,
@@ -283,19 +325,22 @@ class Port(NetworkType):
             device_owner=changes["device_owner"],
         )
         if changes.keys() & {"security_groups", "port_security_enabled"}:
-            network, groups = found["network"], as_tuple(settings["security_groups"])
+            network = found["network"]
+            groups = as_tuple(settings["security_groups"])
             protected = network["port_security_enabled"] and settings["port_security_enabled"] is not False
             has_groups = protected and network["ringstead:protection"] == Protection.SECURITY_GROUPS.value
-            update = replace(
-                update, protected=protected, security_groups=("default",) * has_groups if groups is None else groups
-            )
+            if groups is None:
+                groups = ("default",) if has_groups else ()
+            update = replace(update, protected=protected, security_groups=groups)
         await step.ask(update)
         if changes.keys() & {"fixed_ips", "no_fixed_ips"}:
             await self._readdress(step, settings, found)
 
     async def _readdress(self, step: Step, settings: Values, found: Values) -> None:
+        """Give the port its wanted addresses. It leaves its server and floating IPs for that, and returns afterwards."""
         networks = await step.ask(ListNetworks(step.project, found["network_id"]))
-        wanted = _next_addresses(settings, found, [subnet_view(each) for one in networks for each in one.subnets])
+        subnets = [subnet_view(each) for network in networks for each in network.subnets]
+        wanted = _next_addresses(settings, found, subnets)
         if not has_addresses(found["fixed_ips"], wanted):
             await _leave_users(step)
             try:
@@ -306,9 +351,11 @@ class Port(NetworkType):
         await _return_to_users(step)
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        """Return how the port's addresses, security groups, address pairs and port security differ from the settings."""
         drift = {}
         if not has_addresses(found["fixed_ips"], _next_addresses(settings, found, [])):
-            drift["fixed_ips"] = f"it has {', '.join(each['ip_address'] for each in found['fixed_ips']) or 'none'}"
+            addresses = ", ".join(each["ip_address"] for each in found["fixed_ips"])
+            drift["fixed_ips"] = f"it has {addresses or 'none'}"
         if found["device_owner"] == INTERFACE:  # a router's ports are not filtered
             return drift
         port = _draft(settings, found["mac_address"])
@@ -320,11 +367,16 @@ class Port(NetworkType):
         return drift | differences(wanted, {**found, "security_groups": {*found["security_groups"]}})
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement asks for the port's MAC, or for one of its addresses on the same network."""
         named = {each.address for each in wanted_addresses(successor["fixed_ips"])}
         held = {each["ip_address"] for each in found["fixed_ips"] if found["network_id"] == successor["network"]}
         return bool(named & held or _draft(successor).mac == found["mac_address"])
 
     async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+        """Leave the port's server and floating IPs, and give up its addresses.
+
+        Delete it if the replacement takes its MAC.
+        """
         await _leave_users(step)
         if _draft(successor).mac == found["mac_address"]:  # a port has its MAC for life
             await self.delete(step)
@@ -332,9 +384,11 @@ class Port(NetworkType):
             await step.ask(UpdatePort(step.id, step.project, addresses=()))
 
     async def restore(self, step: Step, settings: Values, before: Values) -> None:
+        """Give the port its earlier addresses, server and floating IPs back. Create it again if it was deleted."""
         settings = {**settings, "fixed_ips": before["fixed_ips"], "mac_address": before["mac_address"]}
         await self.make(step, settings)
-        await self._readdress(step, settings, await self.read(step) or before)
+        found = await self.read(step)
+        await self._readdress(step, settings, found or before)
 
     async def delete(self, step: Step) -> None:
         await or_none(step.ask(DeletePort(step.id, step.project)))

@@ -16,7 +16,7 @@ from scheduler.requests.servers import CheckNeed
 from scheduler.requests.tasks import ListTasks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Preview, Resource, Step
-from scheduler.stacks.types.lookups import ask_patiently, differences, finish, or_none
+from scheduler.stacks.types.lookups import ask_patiently, differences, finish, or_none, run
 from scheduler.stacks.types.network.base import (
     ENABLED,
     NAME,
@@ -40,16 +40,19 @@ ROUTED: Final = ("router interface", "router gateway")
 
 
 async def check_external(preview: Preview, reference: Any, *path: str) -> None:
-    if (network := await network_of(preview, reference)) and not network.external:
+    """Raise BadProperty at `path` if a plan refers to a network that is known not to be external."""
+    network = await network_of(preview, reference)
+    if network and not network.external:
         raise BadProperty(f"network {network.name} is not external; name one that is", *path)
 
 
 async def router_of(cloud: Cloud, router_id: str | None) -> RouterDetails | None:
+    """Return the router with this id. None if it is gone, or no id is given."""
     return await first(cloud, requests.ListRouters(cloud.project, router_id)) if router_id else None
 
 
 async def settled(step: Step, router_id: str) -> RouterDetails:
-    """The router, once its records are final and its VM can take a NIC. Raises NOT_FOUND."""
+    """Wait until a router has no task and its VM can take a NIC, and return it. Raises ServiceError: NOT_FOUND."""
 
     async def poll() -> RouterDetails | None:
         is_busy = await step.ask(ListTasks(project=step.project, subject=router_id))
@@ -60,26 +63,33 @@ async def settled(step: Step, router_id: str) -> RouterDetails:
 
 
 def _gateway(settings: Values) -> Gateway:
+    """Return the external network and addresses in a router's settings. The `Gateway` is empty if it has none."""
     info = settings[GATEWAY]
     return Gateway(info["network"], *wanted_addresses(info["external_fixed_ips"])) if info else Gateway()
 
 
 def _has_snat(settings: Values) -> bool:
+    """Whether a router's settings leave source NAT on, as it is by default."""
     return not settings[GATEWAY] or settings[GATEWAY]["enable_snat"] is not False
 
 
 async def set_gateway(step: Step, router_id: str, gateway: Gateway) -> None:
+    """Give a router this gateway, unless it has it, and wait for its tasks. An empty `Gateway` removes it."""
     router = await settled(step, router_id)
     if has_gateway(gateway, router_view(router)[GATEWAY]):
         return
     if router.network and gateway.network and not router.record.on_hosts:  # a VM first gives up its old NIC
         await set_gateway(step, router_id, Gateway())
-    for task_id in await ask_patiently(step, requests.UpdateRouter(router_id, step.project, gateway=gateway), InUse):
+    update = requests.UpdateRouter(router_id, step.project, gateway=gateway)
+    for task_id in await ask_patiently(step, update, InUse):
         await finish(step, task_id)
 
 
 async def _vm_needs(preview: Preview, properties: Values) -> tuple[Need, ...]:
-    """What a new router needs if it is sure to be a VM. Raises ServiceError if its kind can't reach its network."""
+    """Return the room that a new router needs if it is sure to be a VM, else nothing.
+
+    Raises ServiceError if its kind can't reach its network.
+    """
     info = properties[GATEWAY]
     external = await preview.key_of("neutron.network", info["network"]) if isinstance(info, dict) else ""
     if external.startswith(PLANNED):
@@ -119,35 +129,46 @@ class Router(NetworkType):
         "value_specs": value_specs({}),
     }
     attributes = shown("status external_gateway_info name admin_state_up tenant_id")
-    quotas, volatile = ("routers",), (GATEWAY, "routes", "ringstead:problem")
+    quotas = ("routers",)
+    volatile = (GATEWAY, "routes", "ringstead:problem")
 
     def provides(self, properties: Values) -> Iterable[Hashable]:
+        """Return the key by which floating IPs and routes wait for a gateway."""
         return ["router gateway"]
 
     def waits_for(self, properties: Values) -> Iterable[Hashable]:
-        return [("subnet on", info["network"])] if isinstance(info := properties[GATEWAY], dict) else []
+        """Return the key of the subnets on the router's external network, if it has one."""
+        info = properties[GATEWAY]
+        return [("subnet on", info["network"])] if isinstance(info, dict) else []
 
     def check(self, settings: Values) -> None:
+        """Check that the router asks for at most two external addresses. Raises BadProperty."""
         if settings[GATEWAY] and len(wanted_addresses(settings[GATEWAY]["external_fixed_ips"])) > 2:
             raise BadProperty("a router has at most one external address of each IP version", GATEWAY)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
-        offer, gateway = await offer_of(preview), _gateway(settings)
+        """Check that the gateway's network is external, and that the hosts and the user's rights allow such a router."""
+        offer = await offer_of(preview)
+        gateway = _gateway(settings)
         await check_external(preview, gateway.network, GATEWAY, "network")
         if not (old or offer.has_libvirt or offer.has_router_image):
             raise BadProperty("this cloud has no image for routers; have router_image set in the controller's settings")
-        if not offer.has_libvirt and (settings["ha"] or gateway.addresses[1:] or not _has_snat(settings)):
+        needs_libvirt = settings["ha"] or len(gateway.addresses) > 1 or not _has_snat(settings)
+        if needs_libvirt and not offer.has_libvirt:
             raise BadProperty("ha, a second external address and enable_snat: false need libvirt hosts; leave them out")
-        if not (_has_snat(settings) or offer.is_operator) and (not old or _has_snat(old.properties)):
+        turns_snat_off = not _has_snat(settings) and (not old or _has_snat(old.properties))
+        if turns_snat_off and not offer.is_operator:
             raise BadProperty("only administrators may switch source NAT off", GATEWAY, "enable_snat")
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
+        """Check the router, and return its quotas, a port for a new gateway, and the room for its VM."""
         demand = await super().demand(preview, properties, old)
         gets_port = bool(properties[GATEWAY]) and not (old and old.properties[GATEWAY])
         needs = () if old else await _vm_needs(preview, properties)
         return Demand({**demand.counts, "ports": int(gets_port)}, needs)
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the router's port on the external network for a plan, if its gateway is new or changes."""
         info = properties[GATEWAY]
         if not has_changed(old, properties, GATEWAY) or not (info or old):
             return ()
@@ -157,9 +178,11 @@ class Router(NetworkType):
         return [replace(draft, role="gateway")]
 
     async def read(self, resource: Resource) -> Values | None:
-        return router_view(found) if (found := await router_of(resource, resource.id)) else None
+        found = await router_of(resource, resource.id)
+        return router_view(found) if found else None
 
     async def make(self, step: Step, settings: Values) -> None:
+        """Create the router with its gateway, and wait for its task."""
         gateway = _gateway(settings)
         create = requests.CreateRouter(
             settings["name"],
@@ -177,9 +200,10 @@ class Router(NetworkType):
             up=settings["admin_state_up"],
             id=step.id,
         )
-        await finish(step, (await step.ask(create)).task_id)
+        await run(step, create)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        """Set the gateway if it changes, then send the other changed settings, and wait for the tasks."""
         update = requests.UpdateRouter(
             step.id, step.project, changes["name"], notes=notes_of(changes), up=changes["admin_state_up"]
         )
@@ -190,24 +214,29 @@ class Router(NetworkType):
             await finish(step, task_id)
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
-        info = found[GATEWAY]  # without the property, a RouterGateway may have set it
-        if not settings[GATEWAY] or (
-            has_gateway(_gateway(settings), info) and info["enable_snat"] == _has_snat(settings)
-        ):
+        """Return how the router's gateway and source NAT differ from the settings."""
+        if not settings[GATEWAY]:  # a RouterGateway may have set it
+            return {}
+        info = found[GATEWAY]
+        if has_gateway(_gateway(settings), info) and info["enable_snat"] == _has_snat(settings):
             return {}
         return differences(settings, {GATEWAY: info})
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement asks for one of the router's external addresses."""
         held = {each["ip_address"] for each in found[GATEWAY]["external_fixed_ips"]} if found[GATEWAY] else set()
         return any(each.address in held for each in _gateway(successor).addresses)
 
     async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+        """Remove the router's gateway, which frees its external addresses. The router itself stays."""
         await set_gateway(step, step.id, Gateway())
 
     async def restore(self, step: Step, settings: Values, before: Values) -> None:
+        """Give the router its gateway back, by applying all of its settings again."""
         await self.change(step, settings, settings)
 
     async def delete(self, step: Step) -> None:
+        """Delete the router if nothing uses it, and wait for its task."""
         if work := await or_none(step.ask(requests.DeleteRouter(step.id, step.project, only_unused=True))):
             await finish(step, work.task_id)
 

@@ -44,10 +44,12 @@ _ADDRESSING: Final = ("cidr", "subnetpool", "prefixlen", "gateway_ip", "allocati
 
 
 def _ranges(pools: Iterable[Values] | None) -> list[tuple[str, str]] | None:
+    """Return allocation pools as pairs of their first and last addresses. None stays None."""
     return None if pools is None else [(each["start"], each["end"]) for each in pools]
 
 
 def _new_subnet(settings: Values) -> NewSubnet:
+    """Translate a subnet's settings into the `NewSubnet` of a request."""
     wanted = NewSubnet(
         settings["cidr"] or "",
         settings["gateway_ip"],
@@ -93,19 +95,22 @@ class Subnet(NetworkType):
         "name network_id tenant_id allocation_pools gateway_ip host_routes ip_version cidr dns_nameservers enable_dhcp"
     )
     changes_attributes = {"gateway_ip": ("allocation_pools",)}
-    quotas, compared = ("subnets",), ("enable_dhcp",)
+    quotas = ("subnets",)
+    compared = ("enable_dhcp",)
 
     def merged(self, properties: Values) -> dict[str, Any]:
-        """As in Neutron, the host bits of `cidr` don't count."""
+        """Return every setting, with the host bits of `cidr` cleared. As in Neutron, they don't count."""
         settings = super().merged(properties)
         with suppress(ValueError):  # `check` words the error
             settings["cidr"] = str(ip_network(settings["cidr"], strict=False))
         return settings
 
     def provides(self, properties: Values) -> Iterable[Hashable]:
+        """Return the keys by which ports and servers wait for a subnet: one on this network, or any."""
         return [("subnet on", properties["network"]), "subnet"]
 
     def check(self, settings: Values) -> None:
+        """Check that the subnet has a block or a pool, and that its gateway, pools, DNS servers and routes fit the block."""
         wanted = _new_subnet(settings)
         if not wanted.subnet_pool and (wanted.prefix_length or not wanted.cidr):
             raise BadProperty("a subnet needs either cidr, or subnetpool with an optional prefixlen")
@@ -119,10 +124,13 @@ class Subnet(NetworkType):
         for key in ("gateway_ip", "allocation_pools", "dns_nameservers", "host_routes"):
             if settings[key]:
                 with blaming(key):
-                    subnets.checked_values(block, _new_subnet(self.merged({key: settings[key]})))
+                    alone = _new_subnet(self.merged({key: settings[key]}))
+                    subnets.checked_values(block, alone)
 
     async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
-        network, offer = await network_of(preview, settings["network"]), await offer_of(preview)
+        """Check that a new subnet's network is the project's and can carry it, and that no used predecessor overlaps it."""
+        network = await network_of(preview, settings["network"])
+        offer = await offer_of(preview)
         if old or network is None or not settings["cidr"]:
             return
         if network.project != preview.project:
@@ -133,15 +141,23 @@ class Subnet(NetworkType):
         if (settings["ipv6_address_mode"] or settings["ipv6_ra_mode"]) and not has_dhcp:
             raise BadProperty("IPv6 modes need DHCP, which only libvirt hosts serve; leave them out")
         found = await first(preview, requests.ListNetworks(preview.project, network.id)) if network.id else None
-        for each in found.subnets if found else ():  # the one that this replaces makes way only if it is unused
-            is_used = each.used_count > bool(each.service_address)
-            if each.record.id == preview.predecessor_id and is_used and block.overlaps(ip_network(each.record.cidr)):
+        if not found:
+            return
+        for each in found.subnets:
+            if each.record.id != preview.predecessor_id:
+                continue
+            # The subnet that this one replaces makes way only if it is unused.
+            service_count = 1 if each.service_address else 0
+            is_used = each.used_count > service_count
+            if is_used and block.overlaps(ip_network(each.record.cidr)):
                 raise BadProperty(f"{block} overlaps {each.record.cidr}, which is in use; choose another block", "cidr")
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
+        """Draft the subnet for a plan, if it is new or its addressing changes. Only a new, known one has its details."""
         if not has_changed(old, properties, "gateway_ip", "allocation_pools", "enable_dhcp"):
             return ()
-        draft = SubnetDraft(preview.key, await preview.key_of("neutron.network", properties["network"]))
+        network_key = await preview.key_of("neutron.network", properties["network"])
+        draft = SubnetDraft(preview.key, network_key)
         addressing = {name: properties[name] for name in _ADDRESSING}
         if old or first_unknown(addressing):
             return [draft]
@@ -149,7 +165,8 @@ class Subnet(NetworkType):
         network = await network_of(preview, properties["network"])
         is_served = network is not None and bool(network.vni)
         if network is not None and network.protection is not Protection.NONE:
-            is_served |= (await offer_of(preview)).is_libvirt_only
+            offer = await offer_of(preview)
+            is_served |= offer.is_libvirt_only
         return [replace(draft, wanted=_new_subnet(settings), has_dhcp=settings["enable_dhcp"] and is_served)]
 
     async def read(self, resource: Resource) -> Values | None:
@@ -157,12 +174,17 @@ class Subnet(NetworkType):
         return subnet_view(found) if found else None
 
     async def make(self, step: Step, settings: Values) -> None:
+        """Create the subnet, and save whether the template gave its gateway and pools, as `given`."""
         if given := [key for key in ("gateway_ip", "allocation_pools") if settings[key]]:
             await step.save(given=given)
         wanted = settings["network"], _new_subnet(settings), notes_of(settings)
         await step.ask(requests.CreateSubnet(settings["name"], step.project, *wanted, any_name=True, id=step.id))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
+        """Send the subnet's changed settings.
+
+        A gateway or pools that leave the template are removed, or return to their default if the subnet began with that.
+        """
         change = SubnetChange(
             changes["gateway_ip"],
             dns=as_tuple(changes["dns_nameservers"]),
@@ -172,14 +194,19 @@ class Subnet(NetworkType):
         )
         # A subnet that began with a default gets it back. Else a rollback would leave it without addresses.
         given = step.data.get("given", ())
-        if "gateway_ip" in changes and change.gateway is None and (found := await self.read(step)):
-            change = replace(change, gateway="" if "gateway_ip" in given else str(ip_network(found["cidr"])[1]))
+        if "gateway_ip" in changes and change.gateway is None:
+            found = await self.read(step)
+            if found:
+                gateway = "" if "gateway_ip" in given else str(ip_network(found["cidr"])[1])
+                change = replace(change, gateway=gateway)
         if "allocation_pools" in changes:
             is_default = changes["allocation_pools"] is None and "allocation_pools" not in given
-            change = with_ranges(change, None if is_default else _ranges(changes["allocation_pools"] or ()))
+            ranges = None if is_default else _ranges(changes["allocation_pools"] or ())
+            change = with_ranges(change, ranges)
         await step.ask(requests.UpdateSubnet(step.id, step.project, changes["name"], change, notes_of(changes)))
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
+        """Return how the subnet's gateway, pools, DNS servers and routes differ from the settings."""
         normal = subnets.checked_values(ip_network(found["cidr"]), _new_subnet(settings))
         ranges = [(normal["range_start"], normal["range_end"]), *normal["more_ranges"]]
         gateway = found["gateway_ip"]  # earlier releases show the pools without it
@@ -193,6 +220,7 @@ class Subnet(NetworkType):
         return differences(wanted, {**found, "gateway_ip": gateway or "", "allocation_pools": pools})
 
     def clashes(self, found: Values, successor: Values) -> bool:
+        """Whether the replacement's block overlaps this one on the same network."""
         is_beside = successor["network"] == found["network_id"] and bool(successor["cidr"])
         return is_beside and parse_cidr(successor["cidr"]).overlaps(ip_network(found["cidr"]))
 
