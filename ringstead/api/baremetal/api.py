@@ -17,11 +17,12 @@ routes = Routes()
 
 
 def _error_body(error: ApiError) -> Json:
-    """Aodh's error, but as JSON inside of JSON."""
+    """Return the body of an error as Ironic writes it: that of Aodh, but as JSON inside of JSON."""
     return {"error_message": json.dumps(aodh_body(error)["error_message"])}
 
 
 def _version(call: Call) -> Json:
+    """Describe version 1 of the API, with its range of microversions."""
     lowest, highest = map(dotted, VERSIONS)
     own = [{"href": f"{call.url}/baremetal/v1/", "rel": "self"}]
     return {"id": "v1", "links": own, "status": "CURRENT", "min_version": lowest, "version": highest}

@@ -38,15 +38,21 @@ _UNSUPPORTED: Final = ("kernel", "ramdisk", "boot_iso", "ephemeral_gb", "swap_mb
 
 
 def _part(record: MachineRecord, name: str) -> Fields:
+    """Return a node's stored object of this name, such as `instance_info`, to be read like a request's body."""
     return Fields(record.attributes.get(name, {}), name)
 
 
 def root_disk(record: MachineRecord) -> str:
-    """Its serial number. As in Ironic, the hint of `instance_info` goes before that of `properties`."""
+    """Return the serial number of the disk that a node's `root_device` hint names. Raises ApiError.
+
+    As in Ironic, the hint of `instance_info` goes before that of `properties`.
+    """
     holder = _part(record, "instance_info")
-    holder = holder if holder.values.get("root_device") else _part(record, "properties")
+    if not holder.values.get("root_device"):
+        holder = _part(record, "properties")
     hints = holder.part("root_device", required=False)
-    if not (serial := hints.text("serial", "").removeprefix("s== ")):
+    serial = hints.text("serial", "").removeprefix("s== ")
+    if not serial:
         raise holder.wrong(
             "root_device", "must have the serial of the disk that may be written; the inventory lists them"
         )
@@ -55,7 +61,10 @@ def root_disk(record: MachineRecord) -> str:
 
 
 def image_source(record: MachineRecord) -> tuple[str, str]:
-    """An image's name or id and nothing, or a URL and its checksum."""
+    """Return the image that a node's `instance_info` names, and its checksum. Raises ApiError and RequestError.
+
+    That is a URL with a checksum, or an image's name or id with an empty one.
+    """
     info = _part(record, "instance_info")
     for name in _UNSUPPORTED:
         if info.values.get(name) not in (None, "", "0", 0, []):
@@ -67,20 +76,24 @@ def image_source(record: MachineRecord) -> tuple[str, str]:
     if not source.startswith(("http://", "https://")):
         raise info.wrong("image_source", "must be an image's name or ID, or an HTTP or HTTPS URL")
     checksum = (info.text("image_os_hash_value", "") or info.text("image_checksum")).lower()
-    algorithm_of(checksum)
+    algorithm_of(checksum)  # refuses what is no checksum
     return source, checksum
 
 
 async def image_id(call: Call, source: str, checksum: str) -> str:
-    """For the answer of `image_source`. An import goes on in the background."""
+    """Return the id of the image for a result of `image_source`. A URL is imported first, in the background."""
     if not checksum:
         return await _named_image_id(call, source)
     labels = {"image_checksum": checksum}
     async with _IMPORTING:
-        own = (each for each in await call.ask(ListImages(IMAGE_PROJECT)) if each.project == IMAGE_PROJECT)
+        visible = await call.ask(ListImages(IMAGE_PROJECT))
+        own = [each for each in visible if each.project == IMAGE_PROJECT]
         known = [each for each in own if labels.items() <= each.properties.items()]
         name = urlsplit(source).path.rpartition("/")[2][:100]
-        image = known[0] if known else await call.ask(QueueImage(name, IMAGE_PROJECT, ImageSettings(properties=labels)))
+        if known:
+            image = known[0]
+        else:
+            image = await call.ask(QueueImage(name, IMAGE_PROJECT, ImageSettings(properties=labels)))
         if image.state is ImageState.QUEUED and image.transfer is Transfer.NONE:
             try:
                 await call.ask(ImportImage(image.id, IMAGE_PROJECT, source, checksum))
@@ -92,14 +105,21 @@ async def image_id(call: Call, source: str, checksum: str) -> str:
 
 async def _named_image_id(call: Call, source: str) -> str:
     """Find an image by its ID in any project, or by its name in the caller's. A member can name an image like an ID."""
-    if UUID.fullmatch(source) and (await call.ask(ShowImage(source, ""))).record.id == source:
-        return source
-    return (await call.ask(ShowImage(source, call.project))).record.id
+    if UUID.fullmatch(source):
+        image = await call.ask(ShowImage(source, ""))
+        if image.record.id == source:
+            return source
+    image = await call.ask(ShowImage(source, call.project))
+    return image.record.id
 
 
 def with_config_drive(request: DeployMachine, body: Fields) -> DeployMachine:
-    """`configdrive` is a file system, gzipped and in Base64, or an object from which we make one."""
-    if isinstance(given := body.values.get("configdrive"), str):
+    """Return the request with what the body's `configdrive` gives. Raises ApiError.
+
+    That is a file system, gzipped and in Base64, or an object from which we make one.
+    """
+    given = body.values.get("configdrive")
+    if isinstance(given, str):
         if "://" in given:
             raise body.wrong("configdrive", "cannot be a URL here; send its contents")
         return replace(request, config_drive=_unpacked(body.binary("configdrive", BODY_BYTES_MAX)))
@@ -107,18 +127,23 @@ def with_config_drive(request: DeployMachine, body: Fields) -> DeployMachine:
     meta = drive.part("meta_data", required=False)
     meta.only("public_keys", "hostname", "name", "uuid", launch_index=0, availability_zone="", files=[], meta={})
     keys = meta.values.get("public_keys") or []
-    keys = Fields({"public_keys": [*keys.values()] if isinstance(keys, dict) else keys}, "configdrive.meta_data")
+    if isinstance(keys, dict):
+        keys = list(keys.values())
+    listed = Fields({"public_keys": keys}, "configdrive.meta_data")
     user_data = drive.values.get("user_data") or ""
+    if not isinstance(user_data, str):
+        user_data = json.dumps(user_data)
     return replace(
         request,
-        ssh_keys=keys.texts("public_keys", chars_max=16 << 10),
+        ssh_keys=listed.texts("public_keys", chars_max=16 << 10),
         hostname=meta.text("hostname", meta.text("name", "")),
-        user_data=(user_data if isinstance(user_data, str) else json.dumps(user_data)).encode(),
+        user_data=user_data.encode(),
         network_data=drive.part("network_data", required=False).values or request.network_data,
     )
 
 
 def _unpacked(packed: bytes) -> bytes:
+    """Decompress a gzipped config drive. Raises ApiError if it is damaged, empty or too large."""
     unpacker = zlib.decompressobj(zlib.MAX_WBITS | 16)
     with suppress(zlib.error):
         drive = unpacker.decompress(packed, DRIVE_BYTES_MAX + 1)

@@ -36,11 +36,14 @@ _OWN: Final[dict[str, dict[str, tuple[str, ...]]]] = {
 
 
 def interfaces_of(driver: str) -> dict[str, tuple[str, ...]]:
-    """By kind, the default first. Empty for an unknown driver."""
-    return _SHARED | _OWN[driver] if driver in _OWN else {}
+    """Return the names of a driver's interfaces by kind, the default first. Empty for an unknown driver."""
+    if driver not in _OWN:
+        return {}
+    return _SHARED | _OWN[driver]
 
 
 def _view(call: Call, driver: str, *, is_detailed: bool) -> Json:
+    """Describe a driver as the request's microversion does. `is_detailed` adds its interfaces."""
     minor = call.version[1]
     view: Json = {"name": driver, "hosts": [CONDUCTOR], "links": links(call, f"drivers/{driver}")}
     if minor >= 14:
@@ -48,13 +51,16 @@ def _view(call: Call, driver: str, *, is_detailed: bool) -> Json:
     if minor >= 30:
         view["type"] = "dynamic"
         for kind, names in interfaces_of(driver).items():
-            if is_detailed and (INTERFACES[kind] <= 31 or INTERFACES[kind] <= minor):
+            is_in_version = INTERFACES[kind] <= max(minor, 31)  # drivers had these one microversion before nodes
+            if is_detailed and is_in_version:
                 view |= {f"default_{kind}_interface": names[0], f"enabled_{kind}_interfaces": names}
     return view
 
 
 def _named(call: Call) -> str:
-    if (driver := call.path("driver")) not in DRIVERS:
+    """Return the driver that the request's path names. Raises ApiError if there is none of that name."""
+    driver = call.path("driver")
+    if driver not in DRIVERS:
         raise ApiError(404, f"driver {short(driver)!r} is not one of {', '.join(DRIVERS)}")
     return driver
 
@@ -63,7 +69,8 @@ def _named(call: Call) -> str:
 @routes.get("/", Rule.ADMIN)
 async def list_drivers(call: Call) -> Json:
     query = call.query.only("type", "detail")
-    found = DRIVERS if query.choice("type", ("classic", "dynamic"), "dynamic") == "dynamic" else ()
+    kind = query.choice("type", ("classic", "dynamic"), "dynamic")
+    found = DRIVERS if kind == "dynamic" else ()
     return {"drivers": [_view(call, each, is_detailed=query.flag("detail", False)) for each in found]}
 
 
@@ -75,6 +82,13 @@ async def show_driver(call: Call) -> Json:
 
 @routes.get("/{driver}/properties", Rule.ADMIN)
 async def show_properties(call: Call) -> Json:
-    """`fake-hardware` keeps the keys of the others for a later change of driver."""
+    """List the keys of `driver_info` that a driver takes, with their descriptions.
+
+    `fake-hardware` keeps the keys of all others, for a later change of driver.
+    """
     driver = _named(call)
-    return {key: about for name, keys in KEYS.items() if driver in (name, FAKE_DRIVER) for key, about in keys.items()}
+    properties: Json = {}
+    for name, keys in KEYS.items():
+        if driver in (name, FAKE_DRIVER):
+            properties |= keys
+    return properties

@@ -43,19 +43,24 @@ _TARGETS: Final = {"inspect": "manageable", "deploy": "active", "clean": "availa
 
 
 def _name(fields: Fields, name: str) -> str | None:
-    if (value := text(fields, name)) and not _NAME.fullmatch(value):
+    """Read a node's name, which must be usable in a path; None if it is empty."""
+    value = text(fields, name)
+    if value and not _NAME.fullmatch(value):
         raise fields.wrong(name, "may have only letters, digits and ._~-, and must not be a word of the API's paths")
     return value
 
 
 def _always_true(fields: Fields, name: str) -> bool | None:
+    """Read `automated_clean`, which may be true or null, but not false."""
     if not fields.flag(name, True):
         raise fields.wrong(name, "cannot be false: the disks that were written are always erased")
     return None if fields.values[name] is None else True
 
 
 def _instance_info(fields: Fields, name: str) -> Json:
-    for key in (info := mapping(fields, name)):
+    """Read `instance_info`, and refuse the keys that would hold a secret."""
+    info = mapping(fields, name)
+    for key in info:
         if key == "configdrive" or "password" in key:
             raise fields.wrong(f"{name}.{key}", "is not supported, because it would be stored in the clear")
     return info
@@ -111,30 +116,69 @@ FORM: Final = Form(
 
 
 def state_of(machine: MachineDetails) -> str:
-    """By Ironic's newest names."""
-    state = _STATES.get(machine.record.state, machine.record.state.value)
-    return _WAITING.get(state, state) if machine.work and machine.work.is_waiting else state
+    """Return a machine's provision state, by Ironic's newest names."""
+    state = _plain_state(machine)
+    if machine.work and machine.work.is_waiting:
+        return _WAITING.get(state, state)
+    return state
+
+
+def _plain_state(machine: MachineDetails) -> str:
+    """Return Ironic's name for the state in a machine's record, whether or not its task waits for the installer."""
+    return _STATES.get(machine.record.state, machine.record.state.value)
+
+
+def _state_in_version(machine: MachineDetails, minor: int) -> str | None:
+    """Return a machine's provision state as microversion 1.`minor` names it."""
+    state = state_of(machine)
+    if state == "available" and minor < 2:
+        return None
+    if state == "inspect wait" and minor < 39:
+        return "inspecting"
+    return state
+
+
+def _target_state(machine: MachineDetails) -> str | None:
+    """Return the provision state that a machine's running or failed work leads to; None without such work."""
+    state = _plain_state(machine)
+    chosen: str | None = machine.record.attributes.get("after_cleaning")
+    if state.startswith("clean") and chosen:
+        return chosen
+    return next((target for verb, target in _TARGETS.items() if state.startswith(verb)), None)
 
 
 def _inspected(inventory: Inventory | None) -> Json:
+    """Return the `properties` of a node that follow from its inventory: architecture, processors and memory."""
     if inventory is None:
         return {}
     return {"cpu_arch": inventory.architecture, "cpus": inventory.cpu_count, "memory_mb": inventory.memory_bytes >> 20}
 
 
 def settings_of(entry: Json, inventory: Inventory | None) -> Json:
-    """The fields that clients set. An interface that the present driver lacks reads as the default."""
-    settings = entry | {"properties": _inspected(inventory) | entry.get("properties", {})}
-    settings |= {"boot_interface": VIRTUAL_MEDIA} if entry["boot_from"] == "media" else {}
+    """Turn a machine's entry into the fields of a node that clients set.
+
+    Inspected properties are added. An interface that the present driver lacks reads as the default.
+    """
+    settings = dict(entry)
+    settings["properties"] = _inspected(inventory) | entry.get("properties", {})
+    if entry["boot_from"] == "media":
+        settings["boot_interface"] = VIRTUAL_MEDIA
     for kind, names in interfaces_of(entry["driver"]).items():
         if settings.get(f"{kind}_interface") not in names:
             settings[f"{kind}_interface"] = names[0]
-    return settings | {f"{switch}_reason": None for switch in ("maintenance", "protected") if not entry[switch]}
+    for switch in ("maintenance", "protected"):
+        if not entry[switch]:
+            settings[f"{switch}_reason"] = None
+    return settings
 
 
 def entry_changes(changes: Json, driver: str, inventory: Inventory | None = None) -> Json:
-    """The reverse of `settings_of`, for a node that has had this driver."""
-    changes, driver = dict(changes), changes.get("driver", driver)
+    """Turn changed fields of a node into changes of its machine's entry: the reverse of `settings_of`.
+
+    `driver` is the one that the node has had so far. Raises ApiError for an interface that its new driver lacks.
+    """
+    changes = dict(changes)
+    driver = changes.get("driver", driver)
     for kind, names in interfaces_of(driver).items():
         if changes.get(f"{kind}_interface") not in (None, *names):
             raise ApiError(400, f"with driver {driver}, {kind}_interface must be {' or '.join(names)}")
@@ -149,15 +193,14 @@ def entry_changes(changes: Json, driver: str, inventory: Inventory | None = None
 
 
 def document_of(call: Call, machine: MachineDetails) -> Json:
-    record, work, minor = machine.record, machine.work, call.version[1]
-    inventory, state = record.hardware.inventory, state_of(machine)
-    job = next((each for each in _TARGETS if _STATES.get(record.state, record.state.value).startswith(each)), "")
-    target = record.attributes.get("after_cleaning") if job == "clean" else None
-    older = {"available": None if minor < 2 else state, "inspect wait": "inspecting" if minor < 39 else state}
+    """Return a machine as Ironic's node, with the fields of all microversions."""
+    record = machine.record
+    work = machine.work
+    inventory = record.hardware.inventory
     progress = {"step": work.step, "prompt": work.prompt, "held": work.held} if work else {}
     values = {
-        "provision_state": older.get(state, state),
-        "target_provision_state": target or _TARGETS.get(job),
+        "provision_state": _state_in_version(machine, call.version[1]),
+        "target_provision_state": _target_state(machine),
         "provision_updated_at": time_of(record.state_changed_s),
         "power_state": f"power {record.power}" if record.power else None,
         "last_error": record.fault or None,
@@ -167,4 +210,5 @@ def document_of(call: Call, machine: MachineDetails) -> Json:
         "boot_mode": (inventory.firmware or None) if inventory else None,
         **{part: links(call, f"nodes/{record.id}/{part}") for part in ("ports", "states")},
     }
-    return FORM.document(call, record, settings_of(entry_of(record, machine.bmc), inventory) | values)
+    settings = settings_of(entry_of(record, machine.bmc), inventory)
+    return FORM.document(call, record, settings | values)

@@ -27,11 +27,12 @@ _FILTERS: Final = (
 
 
 async def find_node(call: Call) -> MachineDetails:
+    """Return the machine that the request's path names, by its name or UUID."""
     return await call.ask(ShowMachine(call.path("machine")))
 
 
 def login_problem(machine: MachineDetails) -> str:
-    """Empty if it has a BMC, or if its driver needs none."""
+    """Say what a node's `driver_info` lacks for a login. Empty if it has a BMC, or if its driver needs none."""
     record = machine.record
     if machine.bmc or record.driver not in driver_info.KEYS:
         return ""
@@ -40,13 +41,18 @@ def login_problem(machine: MachineDetails) -> str:
 
 
 async def find_complete_node(call: Call) -> MachineDetails:
-    """Otherwise the service would take it for a machine without a BMC, and wait for its button."""
-    if problem := login_problem(machine := await find_node(call)):
+    """Return the machine that the request's path names. Raises ApiError if its BMC's login is incomplete.
+
+    Otherwise the service would take it for a machine without a BMC, and wait for its button.
+    """
+    machine = await find_node(call)
+    if problem := login_problem(machine):
         raise ApiError(400, problem)
     return machine
 
 
 async def set_fields(call: Call, name: str, **changes: object) -> None:
+    """Set these fields in the entry of the machine with this name or id."""
     await call.ask(EditMachineEntry(name, lambda _: changes))
 
 
@@ -56,9 +62,11 @@ def refuse_if_protected(machine: MachineDetails) -> None:
 
 
 async def listed_nodes(call: Call, chassis_id: str = "") -> Json:
-    query, machines = call.query, sorted(await call.ask(ListMachines()), key=lambda each: each.record.created_s)
+    """Return a page of the nodes that match the query's filters; with `chassis_id`, only those in that chassis."""
+    query = call.query
+    machines = sorted(await call.ask(ListMachines()), key=lambda each: each.record.created_s)
     if "instance_uuid" in query:
-        uuid(query, "instance_uuid")
+        uuid(query, "instance_uuid")  # refuses what is no UUID
     found = filtered(call, (document_of(call, each) for each in machines), *_FILTERS)
     if "associated" in query:
         found = [each for each in found if bool(each["instance_uuid"]) == query.flag("associated")]
@@ -76,46 +84,57 @@ async def list_nodes(call: Call) -> Json:
 
 @routes.post("/v1/nodes", Rule.ADMIN, 201)
 async def create_node(call: Call) -> Response:
-    """Before microversion 1.11, a new node is available at once."""
+    """Enrol a node. Before microversion 1.11, it is available at once."""
     chosen, given = FORM.given(call, await call.body(), "driver")
-    made = await call.ask(CreateMachineEntry(entry_changes(given, ""), call.version < (1, 11), chosen))
-    return created(FORM.shown(call, document_of(call, await call.ask(ShowMachine(made)))))
+    is_available = call.version < (1, 11)
+    machine_id = await call.ask(CreateMachineEntry(entry_changes(given, ""), is_available, chosen))
+    machine = await call.ask(ShowMachine(machine_id))
+    return created(FORM.shown(call, document_of(call, machine)))
 
 
 @routes.get(NODE, Rule.ADMIN)
 async def show_node(call: Call) -> Json:
-    return FORM.shown(call, document_of(call, await find_node(call)))
+    machine = await find_node(call)
+    return FORM.shown(call, document_of(call, machine))
 
 
 @routes.patch(NODE, Rule.ADMIN)
 async def patch_node(call: Call) -> Json:
-    record, patch = (await find_node(call)).record, await call.json()
-    inventory, defaults = record.hardware.inventory, {}
+    """Apply a JSON patch to a node: all of its steps, or none. `reset_interfaces` resets those that it does not set."""
+    record = (await find_node(call)).record
+    patch = await call.json()
+    inventory = record.hardware.inventory
+    defaults = {}
     if call.query.flag("reset_interfaces", False):
         require(call, 45, "reset_interfaces")
         defaults = dict.fromkeys(f"{kind}_interface" for kind in INTERFACES)
 
     def edit(entry: Json) -> Json:
-        changes = FORM.patched(call, patch, FORM.completed(settings_of(entry, inventory)))
+        before = FORM.completed(settings_of(entry, inventory))
+        changes = FORM.patched(call, patch, before)
         return entry_changes(defaults | changes, entry["driver"], inventory)
 
     await call.ask(EditMachineEntry(record.id, edit))
-    return FORM.shown(call, document_of(call, await call.ask(ShowMachine(record.id))))
+    machine = await call.ask(ShowMachine(record.id))
+    return FORM.shown(call, document_of(call, machine))
 
 
 @routes.delete(NODE, Rule.ADMIN, 204)
 async def delete_node(call: Call) -> None:
-    """Maintenance is Ironic's way to force it."""
-    refuse_if_protected(machine := await find_node(call))
+    """Forget a node. One that is reserved or in use must be in maintenance, which is Ironic's way to force it."""
+    machine = await find_node(call)
+    refuse_if_protected(machine)
     record = machine.record
-    if (instance := record.attributes.get("instance_uuid")) and not record.in_maintenance:
+    instance = record.attributes.get("instance_uuid")
+    if instance and not record.in_maintenance:
         raise ApiError(409, f"node {record.name} is reserved for instance {instance}")
     await call.ask(DeleteMachine(record.id, force=record.in_maintenance))
 
 
 @routes.put(f"{NODE}/maintenance", Rule.ADMIN, 202)
 async def set_maintenance(call: Call) -> None:
-    reason = long_text(Fields(await call.json(may_be_empty=True) or {}).only("reason"), "reason")
+    body = Fields(await call.json(may_be_empty=True) or {}).only("reason")
+    reason = long_text(body, "reason")
     await set_fields(call, call.path("machine"), maintenance=True, maintenance_reason=reason)
 
 

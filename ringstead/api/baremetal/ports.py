@@ -48,19 +48,25 @@ FORM: Final = Form(
 
 
 def _document(call: Call, port: MachinePortRecord) -> Json:
+    """Return a machine's port with the fields of all microversions."""
     internal = {"tenant_vif_port_id": port.attributes[VIF]} if VIF in port.attributes else {}
     own = {"address": port.mac, "node_uuid": port.machine_id, "internal_info": internal}
     return FORM.document(call, port, {**port.attributes, **own})
 
 
 async def _find(call: Call) -> MachinePortRecord:
-    for found in await call.ask(ListMachinePorts(id=uuid(Fields(call.request.path_params), "machine_port"))):
-        return found
-    raise ApiError(404, f"there is no port {call.path('machine_port')!r}")
+    """Return the port that the request's path names. Raises ApiError."""
+    port_id = uuid(Fields(call.request.path_params), "machine_port")
+    found = await call.ask(ListMachinePorts(id=port_id))
+    if not found:
+        raise ApiError(404, f"there is no port {call.path('machine_port')!r}")
+    return found[0]
 
 
 async def vifs_of(call: Call, machine_id: str) -> list[str]:
-    return [each.attributes[VIF] for each in await call.ask(ListMachinePorts(machine_id)) if VIF in each.attributes]
+    """Return the ids of the network ports that are attached to a machine as VIFs. There is at most one."""
+    ports = await call.ask(ListMachinePorts(machine_id))
+    return [port.attributes[VIF] for port in ports if VIF in port.attributes]
 
 
 @routes.get("/v1/ports", Rule.ADMIN)
@@ -69,10 +75,15 @@ async def vifs_of(call: Call, machine_id: str) -> list[str]:
 @routes.get(f"{NODE}/ports", Rule.ADMIN)
 @routes.get(f"{NODE}/ports/detail", Rule.ADMIN)
 async def list_ports(call: Call) -> Json:
+    """List the ports of all nodes, or of the one that the path or the query names. `address` filters by MAC."""
     query = call.query
     node = call.request.path_params.get("machine") or query.text("node", query.text("node_uuid", ""))
-    ports = await call.ask(ListMachinePorts(node and (await call.ask(ShowMachine(node))).record.id))
-    mac = query.text("address", "") and parse_mac(query.text("address"))
+    machine_id = ""
+    if node:
+        machine_id = (await call.ask(ShowMachine(node))).record.id
+    ports = await call.ask(ListMachinePorts(machine_id))
+    address = query.text("address", "")
+    mac = parse_mac(address) if address else ""
     found = [_document(call, each) for each in ports if mac in ("", each.mac)]
     return FORM.listed(call, found, "node", "node_uuid", "address")
 
@@ -80,7 +91,8 @@ async def list_ports(call: Call) -> Json:
 @routes.post("/v1/ports", Rule.ADMIN, 201)
 async def create_port(call: Call) -> Response:
     chosen, given = FORM.given(call, await call.body(), "node_uuid", "address")
-    machine_id, mac = given.pop("node_uuid"), given.pop("address")
+    machine_id = given.pop("node_uuid")
+    mac = given.pop("address")
     with references():
         port = await call.ask(CreateMachinePort(machine_id, mac, given, chosen))
     return created(FORM.shown(call, _document(call, port)))
@@ -88,35 +100,43 @@ async def create_port(call: Call) -> Response:
 
 @routes.get(PORT, Rule.ADMIN)
 async def show_port(call: Call) -> Json:
-    return FORM.shown(call, _document(call, await _find(call)))
+    port = await _find(call)
+    return FORM.shown(call, _document(call, port))
 
 
 @routes.patch(PORT, Rule.ADMIN)
 async def patch_port(call: Call) -> Json:
-    port, patch = await _find(call), await call.json()
+    port = await _find(call)
+    patch = await call.json()
 
     def edit(old: MachinePortRecord) -> MachinePortRecord:
         changes = FORM.patched(call, patch, _document(call, old))
-        machine_id, mac = changes.pop("node_uuid", old.machine_id), changes.pop("address", old.mac)
+        machine_id = changes.pop("node_uuid", old.machine_id)
+        mac = changes.pop("address", old.mac)
         return replace(old, machine_id=machine_id, mac=mac, attributes={**old.attributes, **changes})
 
     with references():
-        return FORM.shown(call, _document(call, await call.ask(EditMachinePort(port.id, edit))))
+        port = await call.ask(EditMachinePort(port.id, edit))
+        return FORM.shown(call, _document(call, port))
 
 
 @routes.delete(PORT, Rule.ADMIN, 204)
 async def delete_port(call: Call) -> None:
-    await call.ask(DeleteMachinePort((await _find(call)).id))
+    port = await _find(call)
+    await call.ask(DeleteMachinePort(port.id))
 
 
 @routes.get(f"{NODE}/vifs", Rule.ADMIN, since=(1, 28))
 async def list_vifs(call: Call) -> Json:
-    return {"vifs": [{"id": each} for each in await vifs_of(call, (await find_node(call)).record.id)]}
+    record = (await find_node(call)).record
+    vif_ids = await vifs_of(call, record.id)
+    return {"vifs": [{"id": vif_id} for vif_id in vif_ids]}
 
 
 @routes.post(f"{NODE}/vifs", Rule.ADMIN, 204, since=(1, 28))
 async def attach_vif(call: Call) -> None:
-    record, body = (await find_node(call)).record, (await call.body()).only("id", "port_uuid")
+    record = (await find_node(call)).record
+    body = (await call.body()).only("id", "port_uuid")
     with references():
         await call.ask(AttachMachineVif(record.id, body.text("id"), uuid_or_none(body, "port_uuid") or ""))
 

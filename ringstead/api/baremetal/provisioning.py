@@ -44,13 +44,14 @@ _ERASE_STEPS: Final = ("erase_devices", "erase_devices_metadata")
 
 
 async def _manage(call: Call, machine: MachineDetails, body: Fields) -> None:
+    """Carry out the verb `manage`: make the node manageable. A newly enrolled one's BMC login is tried first."""
     if machine.bmc and machine.record.state is MachineState.ENROLLED:
         await call.ask(SetMachine(machine.record.id, bmc=machine.bmc.url))  # this tries the login
     await call.ask(ManageMachine(machine.record.id))
 
 
 async def _provide(call: Call, machine: MachineDetails, body: Fields) -> None:
-    """After a failed cleaning, written disks may be left."""
+    """Carry out the verb `provide`: make the node available. Disks that a failed cleaning has left are erased first."""
     if machine.record.disks:
         await _erase(call, UndeployMachine(machine.record.id))
     else:
@@ -58,21 +59,27 @@ async def _provide(call: Call, machine: MachineDetails, body: Fields) -> None:
 
 
 async def _inspect(call: Call, machine: MachineDetails, body: Fields) -> None:
+    """Carry out the verb `inspect`: restart the node into the installer and record its hardware. It ends as manageable."""
     await call.ask(InspectMachine(machine.record.id, restart=True, provide=False))
 
 
 async def _deploy(call: Call, machine: MachineDetails, body: Fields) -> None:
+    """Carry out `active`, `deploy` or `rebuild`: start writing the image of `instance_info` to the node's root disk."""
     record = machine.record
     refuse_if_protected(machine)
     request = DeployMachine(record.id, "", "", network_data=record.attributes.get("network_data", {}))
     request = with_config_drive(replace(request, rebuild=body.text("target") == "rebuild"), body)
     if record.driver != FAKE_DRIVER:
-        disk, port = root_disk(record), "".join(await vifs_of(call, record.id))
-        request = replace(request, disk=disk, port=port, image=await image_id(call, *image_source(record)))
+        disk = root_disk(record)
+        port = "".join(await vifs_of(call, record.id))  # there is at most one
+        source, checksum = image_source(record)
+        image = await image_id(call, source, checksum)
+        request = replace(request, disk=disk, port=port, image=image)
     await call.ask(request)
 
 
 async def _undeploy(call: Call, machine: MachineDetails, body: Fields) -> None:
+    """Carry out `deleted` or `undeploy`: abort a deployment, start erasing the disks, and drop the instance and VIF."""
     refuse_if_protected(machine)
     if machine.work:
         await call.ask(AbortMachine(machine.record.id))
@@ -81,30 +88,38 @@ async def _undeploy(call: Call, machine: MachineDetails, body: Fields) -> None:
 
 
 async def _clean(call: Call, machine: MachineDetails, body: Fields) -> None:
+    """Carry out the verb `clean`: start erasing the root disk, or only its signatures. The node ends as manageable."""
     record = machine.record
-    steps = {
-        step.only("step", "priority", interface="deploy", args={}).choice("step", _ERASE_STEPS)
-        for step in body.parts("clean_steps")
-    }
+    steps = set()
+    for step in body.parts("clean_steps"):
+        step.only("step", "priority", interface="deploy", args={})
+        steps.add(step.choice("step", _ERASE_STEPS))
     if not steps:
         raise body.wrong("clean_steps", "is required")
     disks = () if record.driver == FAKE_DRIVER else (root_disk(record),)
-    if disks and (others := sorted({*record.disks} - {*disks})):
+    others = sorted(set(record.disks) - set(disks))
+    if disks and others:
         raise ApiError(400, f"disk {others[0]} was written, and is not the root_device; `provide` erases it")
-    await _erase(call, UndeployMachine(record.id, disks, is_quick="erase_devices" not in steps, provide=False))
+    is_quick = "erase_devices" not in steps
+    await _erase(call, UndeployMachine(record.id, disks, is_quick=is_quick, provide=False))
 
 
 async def _erase(call: Call, request: UndeployMachine, **changes: object) -> None:
+    """Start an erasure, and store the state that it leads to in the node's entry, together with `changes`."""
     await call.ask(request)
     await set_fields(call, request.name, after_cleaning=None if request.provide else "manageable", **changes)
 
 
 async def _abort(call: Call, machine: MachineDetails, body: Fields) -> None:
+    """Carry out the verb `abort`: end the node's open task."""
     await call.ask(AbortMachine(machine.record.id))
 
 
 class _Verb(NamedTuple):
-    """`options` are its fields of the body, beside `target`."""
+    """A target of `PUT states/provision`: its first microversion, its handler, and the states in which it is taken.
+
+    `options` are its fields of the body, beside `target`.
+    """
 
     since: int
     run: Callable[[Call, MachineDetails, Fields], Awaitable[None]]
@@ -131,9 +146,14 @@ _VERBS: Final = {
 
 @routes.put("/states/provision", Rule.ADMIN, 202)
 async def set_provision_state(call: Call) -> None:
-    machine, body = await find_complete_node(call), await call.body()
-    record, state, target = machine.record, state_of(machine), body.text("target")
-    if (verb := _VERBS.get(target)) is None:
+    """Carry out the verb in the body's `target`, if Ironic would take it in the node's state."""
+    machine = await find_complete_node(call)
+    body = await call.body()
+    record = machine.record
+    state = state_of(machine)
+    target = body.text("target")
+    verb = _VERBS.get(target)
+    if verb is None:
         raise body.wrong("target", f"{target!r} is not supported; use one of {', '.join(_VERBS)}")
     require(call, verb.since, target)
     check_depth(body.only("target", *verb.options, disable_ramdisk=False).values)
@@ -147,15 +167,18 @@ async def set_provision_state(call: Call) -> None:
 
 @routes.get("/states", Rule.ADMIN)
 async def show_states(call: Call) -> Json:
-    shown = FORM.shown(call, document_of(call, await find_node(call)))
+    """Return the fields of a node that tell its power and provision states."""
+    machine = await find_node(call)
+    shown = FORM.shown(call, document_of(call, machine))
     return {name: shown[name] for name in _STATE_FIELDS if name in shown}
 
 
 @routes.get("/validate", Rule.ADMIN)
 async def validate(call: Call) -> Json:
-    """Whether the node's fields are complete. The result is null for an interface that does nothing here."""
+    """Tell for each interface whether the node's fields are complete. The result is null for one that does nothing here."""
     machine = await find_node(call)
-    record, node = machine.record, document_of(call, machine)
+    record = machine.record
+    node = document_of(call, machine)
     problems = dict.fromkeys(("power", "management"), login_problem(machine))
     try:
         if record.driver != FAKE_DRIVER:

@@ -45,7 +45,10 @@ class Dhcp:
 
     @classmethod
     def parse(cls, interface: str, addresses: str | None, gateway: str | None, dns: tuple[str, ...]) -> Dhcp:
-        """Check the operator's words, which end up in dnsmasq's settings. Raises UsageError."""
+        """Make the settings from the options of `machine netboot on`. Raises UsageError.
+
+        Each is checked, because it ends up in dnsmasq's settings.
+        """
         if not re.fullmatch(r"\w[\w.-]{0,14}", interface, re.ASCII) or interface == "lo":
             raise UsageError(f"{short(interface)!r} is not a network interface; `ip link` lists them")
         if addresses is None:
@@ -62,17 +65,20 @@ class Dhcp:
         if len(dns) > DNS_MAX:
             raise UsageError(f"give --dns at most {DNS_MAX} times")
         router = "" if gateway is None else str(ipv4_address(gateway, "--gateway"))
-        return cls(interface, str(first), str(last), router, tuple(str(ipv4_address(each, "--dns")) for each in dns))
+        servers = tuple(str(ipv4_address(each, "--dns")) for each in dns)
+        return cls(interface, str(first), str(last), router, servers)
 
     def share(self, index: int) -> tuple[IPv4Address, IPv4Address]:
-        """The first and the last address of a share."""
+        """Return the first and the last address of one of the SHARE_COUNT parts of the range."""
         first = IPv4Address(self.first)
         count = int(IPv4Address(self.last)) - int(first) + 1
-        return first + count * index // SHARE_COUNT, first + count * (index + 1) // SHARE_COUNT - 1
+        start = count * index // SHARE_COUNT
+        stop = count * (index + 1) // SHARE_COUNT
+        return first + start, first + stop - 1
 
 
 def ipv4_address(text: str, option: str) -> IPv4Address:
-    """Raises UsageError."""
+    """Parse an IPv4 address that a machine can have. Raises UsageError, which names the command's `option`."""
     try:
         address = IPv4Address(text.strip())
     except ValueError:
@@ -83,7 +89,7 @@ def ipv4_address(text: str, option: str) -> IPv4Address:
 
 
 def obstacle(dhcp: Dhcp, own: IPv4Interface) -> str:
-    """Why a node with this address cannot lease the range; empty if it can."""
+    """Say why a node with the address `own` cannot lease the range; empty if it can."""
     network = own.network
     for address in filter(None, (dhcp.first, dhcp.last, dhcp.gateway)):
         if not network.network_address < IPv4Address(address) < network.broadcast_address:
@@ -92,7 +98,10 @@ def obstacle(dhcp: Dhcp, own: IPv4Interface) -> str:
 
 
 def settings(dhcp: Dhcp, own: IPv4Interface, share: Share | None, script_url: str, folder: Path) -> str:
-    """Without a share it is a proxy. `folder` has `tftp/`, `leases` and `reserved`."""
+    """Return the text of dnsmasq's configuration file.
+
+    Without a share of the range, dnsmasq is a proxy beside another DHCP server. `folder` has `tftp/`, `leases` and `reserved`.
+    """
     lines = [
         "port=0",
         f"interface={dhcp.interface}",
@@ -128,30 +137,36 @@ def settings(dhcp: Dhcp, own: IPv4Interface, share: Share | None, script_url: st
 
 
 def _quoted(path: Path) -> str:
-    return '"' + str(path).replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
+    """Quote a path for dnsmasq's configuration file."""
+    escaped = str(path).replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+    return f'"{escaped}"'
 
 
 def reservations(addresses: Iterable[str], share: Share) -> str:
-    """The file `reserved`. It gives each address to a client id, and dnsmasq ignores those that clients send."""
+    """Return the text of the file `reserved`, which keeps dnsmasq from leasing those of the addresses that are in its share.
+
+    It gives each address to a client id, and dnsmasq ignores the ids that clients send.
+    """
     return "".join(f"id:reserved-{each},{each}\n" for each in sorted(set(addresses)) if _is_in(each, share))
 
 
 def parse_leases(text: str) -> Leases:
-    """The whole lines of a lease file, which dnsmasq may be rewriting."""
+    """Parse the text of dnsmasq's lease file. Only whole lines count, because dnsmasq may be rewriting it."""
     return {address: (int(until_s), mac) for until_s, mac, address in _LEASE.findall(text)}
 
 
 def lease_file(leases: Leases, share: Share) -> str:
+    """Return the text of a lease file for dnsmasq, with the well-formed leases that are in its share."""
     lines = (f"{until_s} {mac} {each} * *\n" for each, (until_s, mac) in leases.items() if _is_in(each, share))
     return "".join(filter(_LEASE.fullmatch, lines))
 
 
 def merged(one: Leases, other: Leases, now_s: float) -> Leases:
-    """The later lease of each address, unless it has ended."""
-    return dict(
-        sorted((item for item in (*one.items(), *other.items()) if item[1][0] > now_s), key=lambda item: item[1])
-    )
+    """Merge two sets of leases. Each address keeps the lease that ends later, and ended leases are dropped."""
+    by_end = sorted((*one.items(), *other.items()), key=lambda item: item[1])
+    return {address: (until_s, mac) for address, (until_s, mac) in by_end if until_s > now_s}
 
 
 def _is_in(address: str, share: Share) -> bool:
+    """Tell whether an address is in a share of the range. One of IPv6 never is."""
     return ":" not in address and share[0] <= IPv4Address(address) <= share[1]

@@ -33,16 +33,27 @@ _BROKEN: Final = (trio.BrokenResourceError, trio.ClosedResourceError)
 log = structlog.get_logger("ringstead.netboot")
 
 
+def _says_no_rights(line: str) -> bool:
+    """Tell whether a line of dnsmasq's log says that it lacks a capability. Only this text tells that."""
+    return bool(re.search(r"required capability|bind .*: Permission denied", line))
+
+
+def _says_started(line: str) -> bool:
+    """Tell whether a line of dnsmasq's log says that it serves. Only this text tells that."""
+    return line.startswith("started, version")
+
+
 class Dnsmasq:
     """One process, with one set of settings. `leases` are those that it has now."""
 
     def __init__(self, unit_socket: Path | None) -> None:
-        """Without a socket, the launcher is a child of this process. Raises OSError."""
+        """Connect to the launcher's systemd socket or, without one, start the launcher as a child. Raises OSError."""
         self.leases: Leases = {}
         self._child: subprocess.Popen[bytes] | None = None
         self._complaint = ""
         self._has_started = False
-        self._tried, self._ended = trio.Event(), trio.Event()
+        self._tried = trio.Event()
+        self._ended = trio.Event()
         if unit_socket is None:
             ours, theirs = socket.socketpair()
             with theirs:
@@ -56,10 +67,14 @@ class Dnsmasq:
 
     @property
     def runs(self) -> bool:
+        """Whether the connection to the launcher is still open, and so dnsmasq has not ended."""
         return not self._ended.is_set()
 
     async def start(self, start: launcher.Start, nursery: trio.Nursery) -> str:
-        """Wait until it serves, or return why it does not. It ends with the nursery at the latest."""
+        """Start dnsmasq, and wait until it serves. Return why it does not; empty if it does.
+
+        It ends with the nursery at the latest.
+        """
         nursery.start_soon(self._watch)
         with trio.move_on_after(START_S_MAX):
             await self._send(asdict(start))
@@ -67,25 +82,27 @@ class Dnsmasq:
         if self._has_started:
             return ""
         await self.stop()
-        if re.search(r"required capability|bind .*: Permission denied", self._complaint):
+        if _says_no_rights(self._complaint):
             return _NO_RIGHTS
         return f"dnsmasq does not start: {self._complaint or 'it said nothing'}"
 
     async def reserve(self, addresses: Sequence[str]) -> None:
-        """From now on it leases none of these."""
+        """Replace the list of addresses that dnsmasq must not lease."""
         await self._send({"reserved": addresses})
 
     async def stop(self) -> None:
-        """Its ports are free afterwards, unless the launcher hangs."""
+        """End dnsmasq, and wait for that. Its ports are free afterwards, unless the launcher hangs."""
         with trio.move_on_after(STOP_S_MAX), suppress(*_BROKEN):
             await self._stream.send_eof()
             await self._ended.wait()
 
     async def _send(self, message: Mapping[str, Any]) -> None:
+        """Send the launcher one message. A broken connection is no error here."""
         with suppress(*_BROKEN):  # `runs` tells
             await self._stream.send_all(json.dumps(message).encode() + b"\n")
 
     async def _watch(self) -> None:
+        """Take in the launcher's messages until its connection ends. Then mark dnsmasq as ended, and reap the child."""
         rest = b""
         try:
             with self._stream.socket, suppress(*_BROKEN):
@@ -101,11 +118,12 @@ class Dnsmasq:
                     await trio.to_thread.run_sync(self._child.wait, abandon_on_cancel=True)
 
     def _take(self, message: Mapping[str, Any]) -> None:
+        """Take in one message of the launcher: the present leases, or a line of dnsmasq's log."""
         if "leases" in message:
             self.leases = {address: (until_s, mac) for address, (until_s, mac) in message["leases"].items()}
         elif said := message.get("said"):
             log.info("dnsmasq", said=said)
             self._complaint = self._complaint or said
-            if said.startswith("started, version"):
+            if _says_started(said):
                 self._has_started = True
                 self._tried.set()

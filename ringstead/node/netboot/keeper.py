@@ -33,32 +33,38 @@ log = structlog.get_logger("ringstead.netboot")
 
 
 class BootKeeper:
+    """Watches the boot service's record, and runs the service on this node once there is one."""
+
     def __init__(self, node: Node, store: ObjectStore) -> None:
         self._node = node
         self._store = store
         self._cluster = Record(0), HostPorts()
         self._knows_cluster = trio.Event()
         self._service: BootService | None = None
-        self._wanted, self._next_polled = trio.Event(), trio.Event()
+        self._wanted = trio.Event()
+        self._next_polled = trio.Event()
 
     def follow(self, record: Record, hosts: HostPorts) -> None:
-        """Take in the cluster's records."""
+        """Remember the cluster's present members and hosts, for the next poll. The first call lets `run` begin."""
         self._cluster = record, hosts
         self._knows_cluster.set()
 
     async def state(self, request: Mapping[str, Any]) -> dict[str, Any]:
-        """See `BootService.state`; empty if the service is not in use. With `poll`, the record is followed first.
+        """Return the state of this node's boot service (`BootService.state`); empty if the service is not in use.
 
-        With `clients`, it also has their `served_count`.
+        If the request has `poll`, the record is followed first. With `clients`, the state also has their `served_count`.
         """
         if request.get("poll"):
             self._wanted.set()
             await self._next_polled.wait()
-        if self._service and (clients := request.get("clients")):
+        if self._service is None:
+            return {}
+        if clients := request.get("clients"):
             return self._service.state | {"served_count": self._service.served.total(clients)}
-        return self._service.state if self._service else {}
+        return self._service.state
 
     async def run(self) -> None:
+        """Keep the boot service running until cancelled. After an unforeseen error it is started anew."""
         await self._knows_cluster.wait()
         while True:
             try:
@@ -72,8 +78,11 @@ class BootKeeper:
             self._service = None
 
     async def _keep(self, nursery: trio.Nursery) -> None:
+        """Follow the record for ever: at intervals, and at once when `state` asks for a poll."""
         while True:
-            polled, self._wanted, self._next_polled = self._next_polled, trio.Event(), trio.Event()
+            polled = self._next_polled
+            self._wanted = trio.Event()
+            self._next_polled = trio.Event()
             try:
                 is_unused = await self._poll(nursery)
             except (StoreError, RingsteadError, OSError) as error:
@@ -86,8 +95,9 @@ class BootKeeper:
                 await self._wanted.wait()
 
     async def _poll(self, nursery: trio.Nursery) -> bool:
-        """Returns whether the cluster is known not to use the service."""
-        if (data := (await self._store.records.read(NETBOOT)).data) is None:
+        """Read the record once, and let the service act on it. Returns whether the cluster has no such record."""
+        data = (await self._store.records.read(NETBOOT)).data
+        if data is None:
             return True
         if self._service is None:
             from ringstead.node.netboot.service import BootService

@@ -63,10 +63,15 @@ def find_dnsmasq() -> str | None:
 
 
 def _write_files(start: Start, folder: Path) -> dhcp.Share | None:
-    given, own = start.settings, IPv4Interface(start.address)
+    """Check the agent's first message, and write dnsmasq's files for it. Returns the share to lease; None for a proxy."""
+    given = start.settings
+    own = IPv4Interface(start.address)
     addresses = f"{given['first']}-{given['last']}" if start.share is not None else None
     settings = dhcp.Dhcp.parse(given["interface"], addresses, given["gateway"] or None, tuple(given["dns"]))
-    share = None if start.share is None else settings.share(range(dhcp.SHARE_COUNT).index(start.share))
+    share = None
+    if start.share is not None:
+        index = range(dhcp.SHARE_COUNT).index(start.share)  # raises ValueError for anything else
+        share = settings.share(index)
     (folder / "tftp").mkdir()
     for name in dhcp.LOADERS.values():
         (folder / "tftp" / name).write_bytes(base64.b64decode(start.loaders[name]))
@@ -78,6 +83,7 @@ def _write_files(start: Start, folder: Path) -> dhcp.Share | None:
 
 
 def _reserve(addresses: Sequence[str], share: dhcp.Share | None, folder: Path) -> None:
+    """Atomically replace the file of the addresses that dnsmasq must not lease."""
     (folder / "draft").write_text(dhcp.reservations(addresses, share) if share else "")
     (folder / "draft").replace(folder / "reserved")
 
@@ -93,8 +99,9 @@ class _Lines:
         return self._descriptor
 
     def read(self) -> list[bytes]:
-        """Those that one read completes. Raises EOFError."""
-        if not (piece := os.read(self._descriptor, 1 << 20)) or len(self._rest) > MESSAGE_BYTES_MAX:
+        """Read once, and return the lines that this completes. Raises EOFError at the end, or if a line is too long."""
+        piece = os.read(self._descriptor, 1 << 20)
+        if not piece or len(self._rest) > MESSAGE_BYTES_MAX:
             raise EOFError
         *lines, self._rest = (self._rest + piece).split(b"\n")
         return lines
@@ -105,8 +112,12 @@ def _send(agent: socket.socket, **message: object) -> None:
 
 
 def _serve(agent: socket.socket, folder: Path) -> None:
-    """The agent sends nothing after `Start` until dnsmasq has said that it runs."""
-    orders, first = _Lines(agent.fileno()), list[bytes]()
+    """Run dnsmasq as the agent's first message says. Pass on its log and leases, and the agent's reservations.
+
+    It ends with EOFError when either of them ends. The agent sends nothing after `Start` until dnsmasq has said that it runs.
+    """
+    orders = _Lines(agent.fileno())
+    first: list[bytes] = []
     while not first:
         first = orders.read()
     share = _write_files(Start(**json.loads(first[0])), folder)
@@ -119,22 +130,28 @@ def _serve(agent: socket.socket, folder: Path) -> None:
         env={**os.environ, "LC_ALL": "C"},
     ) as dnsmasq:
         assert dnsmasq.stderr is not None
-        log, sent = _Lines(dnsmasq.stderr.fileno()), ""
+        log = _Lines(dnsmasq.stderr.fileno())
+        sent_leases = ""
         try:
             while True:
                 readable = select.select([orders, log], [], [], LEASES_POLL_S)[0]
-                if (leases := (folder / "leases").read_text(errors="replace")) != sent:
-                    _send(agent, leases=dhcp.parse_leases(sent := leases))
-                for line in log.read() if log in readable else ():
-                    _send(agent, said=line.decode(errors="replace").split(": ", 1)[-1])
-                for line in orders.read() if orders in readable else ():
-                    _reserve(json.loads(line)["reserved"], share, folder)
-                    dnsmasq.send_signal(signal.SIGHUP)
+                leases = (folder / "leases").read_text(errors="replace")
+                if leases != sent_leases:
+                    _send(agent, leases=dhcp.parse_leases(leases))
+                    sent_leases = leases
+                if log in readable:
+                    for line in log.read():
+                        _send(agent, said=line.decode(errors="replace").split(": ", 1)[-1])
+                if orders in readable:
+                    for line in orders.read():
+                        _reserve(json.loads(line)["reserved"], share, folder)
+                        dnsmasq.send_signal(signal.SIGHUP)
         finally:
             dnsmasq.kill()
 
 
 def main() -> None:
+    """Run dnsmasq in a temporary folder for the agent that is connected at standard input, and tell it of a failure."""
     os.umask(0o022)  # as root, dnsmasq sends only files that everybody may read
     with socket.socket(fileno=0) as agent, suppress(EOFError, ConnectionError):
         agent.setblocking(True)

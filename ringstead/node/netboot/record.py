@@ -32,11 +32,12 @@ NO_INSTALLER: Final = "there is no installer yet; `ringstead machine image` buil
 
 
 def http_port(place: Place) -> int:
-    """It follows the ports of a host's agent and its disk service."""
+    """Return the port at which a node serves boot files. It follows the ports of a host's agent and its disk service."""
     return place.port + 102
 
 
 def tls_port(place: Place) -> int:
+    """Return the port at which a node takes the calls and downloads of installers, over TLS."""
     return place.port + 103
 
 
@@ -49,6 +50,7 @@ class Build:
     until_s: float = 0.0
 
     def object_name(self, file: str) -> str:
+        """Return the name under which one of this build's files is in the object store."""
         return f"installer/{self.id}/{file}"
 
 
@@ -68,29 +70,45 @@ class Netboot:
     shares: tuple[int, ...] = (0,) * SHARE_COUNT
 
     def build(self, build_id: str) -> Build | None:
+        """Return the build with this id, whether it is the present installer or another; None if there is none."""
         return next((each for each in (self.installer, *self.other_builds) if each and each.id == build_id), None)
 
     def without_build(self, build_id: str) -> Netboot:
+        """Return the record without this build among `other_builds`."""
         return replace(self, other_builds=tuple(each for each in self.other_builds if each.id != build_id))
 
     def with_installer(self, build: Build, now_s: float) -> Netboot:
-        """Put a stored build in force. Raises RingsteadError if its files may have been deleted."""
+        """Return the record with a stored build as its installer. The one that it replaces is kept for KEEP_S.
+
+        Raises RingsteadError if the build's files may have been deleted.
+        """
         if self.installer and self.installer.id == build.id:
             return self
         if build not in self.other_builds or now_s > build.until_s - KEEP_S / 2:
             raise RingsteadError("storing the installer took hours; repeat the command")
-        replaced = [replace(self.installer, until_s=now_s + KEEP_S)] if self.installer else []
-        return replace(self, installer=build, other_builds=(*self.without_build(build.id).other_builds, *replaced))
+        others = self.without_build(build.id).other_builds
+        if self.installer:
+            others += (replace(self.installer, until_s=now_s + KEEP_S),)
+        return replace(self, installer=build, other_builds=others)
 
     def with_dhcp(self, dhcp: Dhcp | None) -> Netboot:
-        """The addresses on another interface are forgotten: nodes find the boot network by them."""
+        """Return the record with these DHCP settings; None turns network boot off.
+
+        The nodes' addresses are forgotten unless the interface stays: nodes find the boot network by them.
+        """
         is_same = dhcp and self.dhcp and dhcp.interface == self.dhcp.interface
         return replace(self, dhcp=dhcp, addresses=self.addresses if is_same else {})
 
     def with_node(self, number: int, address: str, has_left: Callable[[int], bool]) -> Netboot:
-        """Enter a node's address, and give it a share if one is free. Without an address it gives both up."""
+        """Return the record with a node's address entered, and a share for it if one is free.
+
+        Without an address the node gives both up. So do all nodes for which `has_left` is true.
+        """
         addresses = {other: each for other, each in self.addresses.items() if other != number and not has_left(other)}
-        shares = [0 if has_left(holder) or (holder == number and not address) else holder for holder in self.shares]
+        shares = []
+        for holder in self.shares:
+            gives_up = holder == number and not address
+            shares.append(0 if has_left(holder) or gives_up else holder)
         if address:
             addresses[number] = address
             if number not in shares and 0 in shares:
@@ -102,7 +120,7 @@ class Netboot:
 
     @classmethod
     def loads(cls, data: bytes | None) -> Netboot:
-        """The reverse of `dumps`. Raises RingsteadError."""
+        """Parse the result of `dumps`; None gives an empty record. Raises RingsteadError for that of a newer version."""
         if data is None:
             return cls()
         plain = json.loads(data)
@@ -112,11 +130,13 @@ class Netboot:
         def build(each: Mapping[str, Any]) -> Build:
             return Build(each["id"], Manifest.loads(json.dumps(each["manifest"])), each["until_s"])
 
-        dhcp = plain["dhcp"]
+        def dhcp(each: Mapping[str, Any]) -> Dhcp:
+            return Dhcp(each["interface"], each["first"], each["last"], each["gateway"], tuple(each["dns"]))
+
         return cls(
-            plain["installer"] and build(plain["installer"]),
-            tuple(map(build, plain["other_builds"])),
-            dhcp and Dhcp(dhcp["interface"], dhcp["first"], dhcp["last"], dhcp["gateway"], tuple(dhcp["dns"])),
-            {int(number): address for number, address in plain["addresses"].items()},
-            tuple(plain["shares"]),
+            installer=build(plain["installer"]) if plain["installer"] else None,
+            other_builds=tuple(map(build, plain["other_builds"])),
+            dhcp=dhcp(plain["dhcp"]) if plain["dhcp"] else None,
+            addresses={int(number): address for number, address in plain["addresses"].items()},
+            shares=tuple(plain["shares"]),
         )

@@ -31,11 +31,15 @@ FIRST_SCRIPT: Final = "#!ipxe\nchain --replace choice.ipxe?mac=${netX/mac:hexhyp
 
 
 def disk_script(reason: str) -> str:
+    """Return the iPXE script that prints the reason, and boots the machine from its disk."""
     return f"#!ipxe\necho Ringstead: {reason}, so this machine boots from its disk\n{_TO_DISK}"
 
 
 def installer_script(build: Build, options: str, mac: str) -> str:
-    """`mac` has hyphens. Under UEFI the kernel finds its initrd only by the option that names it."""
+    """Return the iPXE script that boots a build of the installer, or the disk if that fails.
+
+    `mac` has hyphens. Under UEFI the kernel finds its initrd only by the option that names it.
+    """
     words = ("initrd=initrd", build.manifest.kernel_options, options, f"BOOTIF=01-{mac}")
     return (
         f"#!ipxe\nkernel /{build.id}/vmlinuz {' '.join(words)} || goto disk\n"
@@ -44,7 +48,10 @@ def installer_script(build: Build, options: str, mac: str) -> str:
 
 
 def cluster_options(record: Netboot, members: Sequence[Member], first: Member, authority_pem: str) -> str:
-    """What tells the installer its cluster. The boot network's addresses come first, and on each network `first`'s."""
+    """Return the kernel options that tell the installer its cluster: the boot servers, and the CA's certificate.
+
+    The boot network's addresses come first, and on each network that of the node `first`.
+    """
     ordered = sorted(members, key=lambda member: member.number != first.number)
     booting = [(record.addresses[each.number], each) for each in ordered if each.number in record.addresses]
     own = [(each.place.address, each) for each in ordered if ":" not in each.place.address]

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import hmac
 import json
+import math
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -33,6 +34,7 @@ from ringstead.node.netboot.record import Netboot
 from ringstead.node.netboot.stored import BootStore, download_path
 from ringstead.processes.control_client import Answer, gateway_path
 from ringstead.processes.sockets import reachable
+from ringstead_common.trio_waiting import polls
 from scheduler.formats.installer_protocol import CALL_BYTES_MAX
 
 ISO: Final = "installer.iso"
@@ -53,6 +55,7 @@ class Served:
         self._counts: dict[str, int] = {}
 
     def add(self, client: str, count: int) -> None:
+        """Add to a client's count. Beyond CLIENTS_MAX, the client that was served longest ago is forgotten."""
         self._counts[client] = self._counts.pop(client, 0) + count
         if len(self._counts) > CLIENTS_MAX:
             del self._counts[next(iter(self._counts))]
@@ -76,6 +79,7 @@ class BootServer:
         self.served = Served()
 
     async def plain(self, request: Request) -> Response:
+        """Answer a request at the public port: an iPXE script, the kernel, the initrd, or the ISO with this cluster's options."""
         if request.method not in ("GET", "HEAD"):
             return Refusal(405, "use GET", [(b"Allow", b"GET, HEAD")])
         if request.path == b"/boot.ipxe":
@@ -90,6 +94,7 @@ class BootServer:
         return await self._send(request, build.object_name(name), patch)
 
     async def secure(self, request: Request) -> Response:
+        """Answer a request at the TLS port: an installer's call, or the download of an object whose path has a valid ticket."""
         if (request.method, request.path) == ("POST", b"/call"):
             return await self._call(request)
         name = unquote(request.path.rpartition(b"/")[2].decode("latin-1"))
@@ -99,26 +104,27 @@ class BootServer:
         return await self._send(request, name)
 
     async def _choose(self, request: Request) -> Response:
+        """Ask the controller what a machine should boot, and answer with the iPXE script for the installer or the disk."""
         query = parse_query(request.query)
-        mac, uuid = query.get("mac", "").lower().replace(":", "-"), query.get("uuid", "").lower()
+        mac = query.get("mac", "").lower().replace(":", "-")
+        uuid = query.get("uuid", "").lower()
         if not _MAC.fullmatch(mac):
             return Refusal(400, "`mac` must be a MAC address")
         fields = {"mac": mac.replace("-", ":"), "uuid": uuid if _UUID.fullmatch(uuid) else ""}
         self.served.add(fields["mac"], 1)
         answer: Answer = {}
         with trio.move_on_after(ASK_S_MAX):  # the machine asks only once, so it waits for a failover
-            while True:
+            async for _ in polls(math.inf, RETRY_S):
                 answer = await self._ask("ChooseBoot", fields)
                 if not (answer.get("may_come") or answer.get("lost")):
                     break
-                await trio.sleep(RETRY_S)
         if answer.get("answer") and (build := self._record().installer):
             return _script(scripts.installer_script(build, self._options(), mac))
-        return _script(
-            scripts.disk_script("nothing is to be installed" if "answer" in answer else "no controller answers")
-        )
+        reason = "nothing is to be installed" if "answer" in answer else "no controller answers"
+        return _script(scripts.disk_script(reason))
 
     async def _call(self, request: Request) -> Response:
+        """Pass an installer's call on to the controller, and answer with its reply."""
         body = bytearray()
         while piece := await request.body.read():
             body += piece
@@ -132,7 +138,7 @@ class BootServer:
         return Refusal(503, "no controller takes the call now")
 
     async def _ask(self, request_class: str, fields: dict[str, Any]) -> Answer:
-        """The active controller's answer (`ringstead.services.controller.wire`); empty if none comes."""
+        """Send the active controller a request, and return its answer (`ringstead.services.controller.wire`), or {}."""
         message = {"do": "request", "type": request_class, "fields": fields, "typed": True}
         with trio.move_on_after(ASK_S_MAX), suppress(OSError, ValueError, trio.BrokenResourceError):
             async with self._asks, await trio.open_unix_socket(reachable(self._gateway)) as stream:
@@ -142,17 +148,22 @@ class BootServer:
         return {}
 
     async def _send(self, request: Request, object_name: str, patch: tuple[int, bytes] | None = None) -> Response:
-        """An object, or one range of it. Several ranges get the whole object, as RFC 9110 allows."""
+        """Answer with an object of the store, or with one range of it. Several ranges get all of it, as RFC 9110 allows.
+
+        `patch` is an offset, and the bytes that replace the object's there.
+        """
         headers = [(b"Content-Type", b"application/octet-stream"), (b"Accept-Ranges", b"bytes")]
         try:
             found = await self._store.open(object_name)
             size_bytes = found.info.size_bytes
-            status, start, stop = 200, 0, size_bytes
+            status = 200
+            start, stop = 0, size_bytes
             ranges = parse_ranges(request.headers.get(b"range", b""), size_bytes)
             if ranges == []:
                 return Refusal(416, "the range is outside the file", [(b"Content-Range", b"bytes */%d" % size_bytes)])
-            if ranges and not ranges[1:]:
-                status, (start, stop) = 206, ranges[0]
+            if ranges and len(ranges) == 1:
+                status = 206
+                start, stop = ranges[0]
                 headers.append((b"Content-Range", b"bytes %d-%d/%d" % (start, stop - 1, size_bytes)))
             stream = found.stream(start, stop) if request.method == "HEAD" else await found.begin(start, stop)
         except (NoSuchObject, NoSuchContainer):
@@ -165,6 +176,7 @@ class BootServer:
 
 
 def _script(text: str) -> Response:
+    """Return the response that carries an iPXE script."""
     return Response(200, [(b"Content-Type", b"text/plain"), (b"Cache-Control", b"no-store")], text.encode())
 
 
@@ -185,10 +197,13 @@ class Patched:
         self._on_read = on_read
 
     async def read(self) -> bytes | memoryview:
-        piece, at = await self._stream.read(), self._ahead_bytes
+        """Return the file's next piece, with the part of the patch that falls into it; empty at the end."""
+        piece = await self._stream.read()
+        at = self._ahead_bytes  # where the patch begins, counted from the start of this piece
         self._ahead_bytes -= len(piece)
         self._on_read(len(piece))
-        start, stop = max(at, 0), min(at + len(self._patch), len(piece))
+        start = max(at, 0)
+        stop = min(at + len(self._patch), len(piece))
         if start >= stop:
             return piece
         return b"".join((piece[:start], self._patch[start - at : stop - at], piece[stop:]))

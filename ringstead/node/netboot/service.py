@@ -49,30 +49,44 @@ UNCONFIRMED_S_MAX: Final = 60.0
 RETRY_S: Final = 30.0
 """After dnsmasq did not start. Meanwhile another node can take the share."""
 _LIMITS: Final = HttpLimits(connection_count_max=256, paused_count_max=128)
-_SIOCGIFADDR, _SIOCGIFNETMASK = 0x8915, 0x891B
+_SIOCGIFADDR: Final = 0x8915
+_SIOCGIFNETMASK: Final = 0x891B
 
 
 def find_interface(name: str) -> tuple[int, IPv4Interface | None]:
-    """An interface's index, which is 0 if there is none, and its first IPv4 address."""
+    """Return a network interface's index, which is 0 if there is none, and its first IPv4 address, if it has one."""
     index = 0
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         index = socket.if_nametoindex(name)
-        answers = (fcntl.ioctl(probe, call, name.encode().ljust(40, b"\0")) for call in (_SIOCGIFADDR, _SIOCGIFNETMASK))
-        return index, IPv4Interface("/".join(socket.inet_ntoa(ifreq[20:24]) for ifreq in answers))
+        ifreq = name.encode().ljust(40, b"\0")
+        address = socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFADDR, ifreq)[20:24])
+        netmask = socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFNETMASK, ifreq)[20:24])
+        return index, IPv4Interface(f"{address}/{netmask}")
     return index, None
 
 
 def boot_interface(named: str, own_address: str, others: Collection[str]) -> str:
-    """A node without an interface of that name takes the one with its address, if that is on the others' boot network."""
-    for name in () if find_interface(named)[0] else (name for _, name in socket.if_nameindex()):
-        own = find_interface(name)[1]
-        if own and str(own.ip) == own_address and any(IPv4Address(each) in own.network for each in others):
+    """Return the name of this node's interface on the boot network. That is `named`, if the node has one of that name.
+
+    Otherwise it is the one with the node's own address, if that is on a network with one of the `others`' addresses.
+    """
+    index, _ = find_interface(named)
+    if index:
+        return named
+    for _index, name in socket.if_nameindex():
+        _, own = find_interface(name)
+        if own is None or str(own.ip) != own_address:
+            continue
+        if any(IPv4Address(each) in own.network for each in others):
             return name
     return named
 
 
 class BootService:
-    """Its servers run in `nursery`. `state` is for `machine netboot show`, `status` and the controller."""
+    """One node's boot servers and dnsmasq, which run in `nursery`.
+
+    `state` is for `machine netboot show`, `status` and the controller.
+    """
 
     def __init__(self, node: Node, store: ObjectStore, nursery: trio.Nursery, cluster: Record) -> None:
         self.state: dict[str, Any] = {}
@@ -88,7 +102,8 @@ class BootService:
         self.served = self._handlers.served
         self._servers: dict[tuple[str, int], HttpServer] = {}
         self._dnsmasq: Dnsmasq | None = None
-        self._failure, self._retry_s = "", 0.0
+        self._failure = ""
+        self._retry_s = 0.0
         self._started_for: object = None
         self._reserved: list[str] = []
         self._leases: dhcp.Leases = {}
@@ -96,20 +111,29 @@ class BootService:
         self._stored_leases: dhcp.Leases = {}
 
     def _options(self) -> str:
+        """Return the kernel options that tell an installer this cluster's present servers and its CA."""
         return scripts.cluster_options(self._record, self._cluster.members, self._node.member, self._authority)
 
     async def follow(self, data: bytes, cluster: Record, hosts: HostPorts) -> None:
-        """Act on the record, which a majority has just given. Raises StoreError, RingsteadError and OSError."""
-        before, self._record = self._record, Netboot.loads(data)
-        self._cluster, self._confirmed_s = cluster, trio.current_time()
+        """Start and stop the servers and dnsmasq as the record says, which a majority has just given. Update `state`.
+
+        Raises StoreError, RingsteadError and OSError.
+        """
+        before = self._record
+        self._record = Netboot.loads(data)
+        self._cluster = cluster
+        self._confirmed_s = trio.current_time()
         if self._record.dhcp != before.dhcp or trio.current_time() > self._retry_s:
             self._failure = ""
-        settings, installer, own_address = self._record.dhcp, self._record.installer, self._node.member.place.address
+        settings = self._record.dhcp
+        installer = self._record.installer
+        own_address = self._node.member.place.address
         if settings:
             name = boot_interface(settings.interface, own_address, self._record.addresses.values())
             settings = replace(settings, interface=name)
         index, own = find_interface(settings.interface) if settings else (0, None)
-        problems = self._listen({own_address, str(own.ip) if own else own_address} if installer else set())
+        addresses = {own_address, str(own.ip)} if own else {own_address}
+        problems = self._listen(addresses if installer else set())
         is_serving = installer is not None and not problems
         if settings and index:
             problems += filter(None, [_obstacle(settings, own), self._failure])
@@ -120,33 +144,38 @@ class BootService:
             await self._store_leases()
         await self._enter(str(own.ip) if own else "")
         share = self._share(settings)
-        if settings and installer and own and (share is not None or not settings.first):
+        is_proxy = settings is not None and not settings.first
+        if settings and installer and own and (is_proxy or share is not None):
             await self._run_dnsmasq(settings, installer, own, index, hosts)
         else:
             await self._stop_dnsmasq()
-        leased = "-".join(map(str, settings.share(share))) if settings and share is not None else ""
+        role = "proxy"
+        if settings and share is not None:
+            first, last = settings.share(share)
+            role = f"{first}-{last}"
         self.state = {
             "has_installer": installer is not None,
             "is_serving": is_serving,
             "interface": settings.interface if settings else "",
             "has_interface": bool(index),
             "address": str(own.ip) if own else "",
-            "dhcp": (leased or "proxy") if self._dnsmasq else "",
+            "dhcp": role if self._dnsmasq else "",
             "problem": next(iter(problems), self._failure),
         }
         await self._store_leases()
         await self._store.delete_expired(self._record)
 
     async def failed(self, error: StoreError | RingsteadError | OSError) -> None:
-        """The record could not be read, or acted on."""
+        """Note that the record could not be read, or acted on. If that lasts for UNCONFIRMED_S_MAX, stop dnsmasq."""
         if trio.current_time() - self._confirmed_s > UNCONFIRMED_S_MAX:
             await self._stop_dnsmasq()
             self.state["dhcp"] = ""
         self.state["problem"] = f"it cannot follow the boot settings: {error or type(error).__name__}"
 
     def _listen(self, addresses: set[str]) -> list[str]:
-        """Serve at exactly these addresses. Returns the problems."""
-        place, problems = self._node.member.place, []
+        """Start and stop servers, so that both ports are open at exactly these addresses. Returns the problems."""
+        place = self._node.member.place
+        problems = []
         wanted = {(address, port) for address in addresses for port in (http_port(place), tls_port(place))}
         for key in self._servers.keys() - wanted:
             self._servers.pop(key).stop()
@@ -163,62 +192,84 @@ class BootService:
 
     def _server(self, *, is_public: bool) -> HttpServer:
         """Make the server of one port. The public one takes plain HTTP, and HTTPS for BMCs that demand it."""
-        context = server_context(self._node.directory.key_file)
+        oldest = (
+            ssl.TLSVersion.TLSv1_2 if is_public else ssl.TLSVersion.TLSv1_3
+        )  # many BMCs have nothing later than 1.2
+        context = server_context(self._node.directory.key_file, minimum_version=oldest)
         assert context is not None
-        if is_public:
-            context.minimum_version = ssl.TLSVersion.TLSv1_2  # many BMCs have nothing later
         tls = Tls(lambda connected, received: TlsTransport(connected, context, None, received), lambda _: is_public)
         return HttpServer(self._handlers.plain if is_public else self._handlers.secure, _LIMITS, tls=tls)
 
     def _has_left(self, number: int) -> bool:
+        """Tell whether the node of this number was once a member of the cluster, and is none now."""
         return number < self._cluster.next_number and self._cluster.numbered(number) is None
 
     async def _enter(self, address: str) -> None:
+        """Store this node's address on the boot network in the record, with a share if one is free. Empty gives both up."""
         enter = partial(Netboot.with_node, number=self._node.member.number, address=address, has_left=self._has_left)
         if enter(self._record) != self._record:
             seen = self._record.dhcp  # the address is one on that interface
             self._record = await self._store.change(lambda record: enter(record) if record.dhcp == seen else record)
 
     def _share(self, settings: Dhcp | None) -> int | None:
-        shares, number = self._record.shares, self._node.member.number
-        return shares.index(number) if settings and settings.first and number in shares else None
+        """Return the index of this node's share of the range; None if it has none, or if there is no range."""
+        shares = self._record.shares
+        number = self._node.member.number
+        has_range = settings is not None and bool(settings.first)
+        return shares.index(number) if has_range and number in shares else None
 
     async def _run_dnsmasq(
         self, settings: Dhcp, build: Build, own: IPv4Interface, index: int, hosts: HostPorts
     ) -> None:
-        of_nodes = (each for addresses in hosts.all_endpoints(self._cluster)[0].values() for each in addresses)
-        reserved = sorted({*of_nodes, *self._record.addresses.values(), settings.gateway, *settings.dns} - {""})
+        """Make dnsmasq run with these settings, on the interface of this index, and keep it from leasing fixed addresses.
+
+        It is started anew if it has ended, or if anything but those addresses has changed.
+        """
+        fixed = {*self._record.addresses.values(), settings.gateway, *settings.dns}
+        for addresses in hosts.all_endpoints(self._cluster)[0].values():
+            fixed.update(addresses)
+        reserved = sorted(fixed - {""})
         share = self._share(settings)
         wanted = (settings, own, share, build.id, index)  # an interface that was made anew has another index
         if self._dnsmasq is None or self._started_for != wanted or not self._dnsmasq.runs:
             loaders = {name: await self._read_base64(build, name) for name in set(dhcp.LOADERS.values())}
             await self._stop_dnsmasq()
             leases = {} if share is None else await self._store.add_leases(self._leases)
-            place, is_packaged = self._node.member.place, self._node.settings.file == SYSTEM_FILE
-            start = Start(asdict(settings), str(own), http_port(place), share, loaders, leases, reserved)
+            port = http_port(self._node.member.place)
+            start = Start(asdict(settings), str(own), port, share, loaders, leases, reserved)
+            is_packaged = self._node.settings.file == SYSTEM_FILE
             dnsmasq = Dnsmasq(SOCKET if is_packaged and SOCKET.exists() else None)
-            self._failure, self._retry_s = await dnsmasq.start(start, self._nursery), trio.current_time() + RETRY_S
-            self._dnsmasq, self._started_for = None if self._failure else dnsmasq, wanted
+            self._failure = await dnsmasq.start(start, self._nursery)
+            self._retry_s = trio.current_time() + RETRY_S
+            self._dnsmasq = None if self._failure else dnsmasq
+            self._started_for = wanted
         elif reserved != self._reserved:
             await self._dnsmasq.reserve(reserved)
         self._reserved = reserved
 
     async def _stop_dnsmasq(self) -> None:
+        """Stop dnsmasq if it runs, and remember its leases."""
         if self._dnsmasq is not None:
             await self._dnsmasq.stop()
-            self._leases, self._dnsmasq = self._dnsmasq.leases, None
+            self._leases = self._dnsmasq.leases
+            self._dnsmasq = None
 
     async def _read_base64(self, build: Build, name: str) -> str:
+        """Read one of a build's files from the store, and return it in base64."""
         found = await self._store.open(build.object_name(name))
-        return base64.b64encode(await read_all(found.stream(0, found.info.size_bytes))).decode()
+        data = await read_all(found.stream(0, found.info.size_bytes))
+        return base64.b64encode(data).decode()
 
     async def _store_leases(self) -> None:
-        if (leases := self._dnsmasq.leases if self._dnsmasq else self._leases) != self._stored_leases:
+        """Add this node's leases to those in the store, if they have changed. The share's next node needs them."""
+        leases = self._dnsmasq.leases if self._dnsmasq else self._leases
+        if leases != self._stored_leases:
             await self._store.add_leases(leases)
             self._stored_leases = leases
 
 
 def _obstacle(settings: Dhcp, own: IPv4Interface | None) -> str:
+    """Say why this node cannot run dnsmasq with these settings; empty if it can. `own` is its address on the interface."""
     if own is None:
         return f"{settings.interface} has no IPv4 address; if it is part of a bridge or bond, name that"
     return dhcp.obstacle(settings, own) if find_dnsmasq() else "dnsmasq is missing; install the package dnsmasq-base"

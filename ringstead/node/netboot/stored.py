@@ -34,13 +34,13 @@ _PIECE_BYTES: Final = 1 << 20
 
 
 def download_path(cluster_key: bytes, object_name: str) -> str:
-    """Where each boot server has that object. The ticket in the path is good for no other."""
+    """Return the URL path at which each boot server gives out this object. The ticket in it is good for no other."""
     ticket = hmac.digest(cluster_key, f"ringstead boot download {object_name}".encode(), "sha256")
     return f"/objects/{ticket.hex()}/{quote(object_name, safe='')}"
 
 
 class BootStore:
-    """All methods raise StoreError and RingsteadError."""
+    """The boot service's record, leases and files in the object store. All methods raise StoreError and RingsteadError."""
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
@@ -49,8 +49,9 @@ class BootStore:
         return self._store.now_us() / 1e6
 
     async def read(self) -> Netboot:
-        """The record, from a majority."""
-        return Netboot.loads((await self._store.records.read(NETBOOT)).data)
+        """Read the boot service's record from a majority."""
+        stored = await self._store.records.read(NETBOOT)
+        return Netboot.loads(stored.data)
 
     async def change(self, change: Callable[[Netboot], Netboot]) -> Netboot:
         """Store what `change` makes of the record. It is called again if another node was quicker."""
@@ -58,14 +59,16 @@ class BootStore:
         return Netboot.loads(stored.data)
 
     async def add_leases(self, leases: Leases) -> Leases:
-        """Store these too. Returns the leases of all nodes."""
+        """Merge these DHCP leases into the stored ones, and return the leases of all nodes."""
 
         def add(data: bytes | None) -> bytes:
             return json.dumps(merged(_leases_in(data), leases, self._now_s())).encode()
 
-        return _leases_in((await self._store.records.change(_LEASES, add)).data)
+        stored = await self._store.records.change(_LEASES, add)
+        return _leases_in(stored.data)
 
     async def open(self, object_name: str) -> OpenObject:
+        """Open a file of an installer, or an image, for reading."""
         return await self._store.open_object(RESERVED_ACCOUNT, IMAGES, object_name.encode())
 
     async def save(self, manifest: Manifest, files: Mapping[str, BinaryIO], on_file: Callable[[str], None]) -> Netboot:
@@ -74,25 +77,29 @@ class BootStore:
         await self.change(lambda record: replace(record, other_builds=(*record.other_builds, build)))
         await self._store.create_account(RESERVED_ACCOUNT, {})
         await self._store.create_container(RESERVED_ACCOUNT, IMAGES, {})
-        request = PutObjectRequest(storage=Storage((await self._store.policies.table_or_empty()).default))
+        policies = await self._store.policies.table_or_empty()
+        request = PutObjectRequest(storage=Storage(policies.default))
         for name, file in files.items():
             on_file(name)
             target = build.object_name(name).encode()
             info = await self._store.put_object(RESERVED_ACCOUNT, IMAGES, target, _FileBody(file), request)
-            if (info.etag, info.size_bytes) != (manifest.files[name].md5, manifest.files[name].size_bytes):
+            expected = manifest.files[name]
+            if (info.etag, info.size_bytes) != (expected.md5, expected.size_bytes):
                 await self._delete(build)
                 raise RingsteadError(f"{file.name} does not match its manifest; copy or build it again")
         return await self.change(lambda record: record.with_installer(build, self._now_s()))
 
     async def delete_expired(self, record: Netboot) -> None:
         """Delete the builds whose time is over. The record is confirmed first, so that no failed write names one."""
-        if expired := [each for each in record.other_builds if each.until_s < self._now_s()]:
+        expired = [each for each in record.other_builds if each.until_s < self._now_s()]
+        if expired:
             confirmed = await self.change(lambda same: same)
             for build in expired:
                 if build in confirmed.other_builds:
                     await self._delete(build)
 
     async def _delete(self, build: Build) -> None:
+        """Delete a build's files, and then its entry in the record."""
         for name in build.manifest.files:
             with suppress(NoSuchObject, NoSuchContainer):
                 await self._store.delete_object(RESERVED_ACCOUNT, IMAGES, build.object_name(name).encode())
@@ -100,10 +107,13 @@ class BootStore:
 
 
 def _leases_in(data: bytes | None) -> Leases:
+    """Parse the stored record of the leases; None gives none."""
     return {address: (until_s, mac) for address, (until_s, mac) in json.loads(data or b"{}").items()}
 
 
 class _FileBody:
+    """A local file as the body of an upload."""
+
     length = None
 
     def __init__(self, file: BinaryIO) -> None:
