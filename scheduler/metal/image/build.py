@@ -32,7 +32,10 @@ _PACKAGE_BUILDER: Final = Path(__file__).parents[3] / "packaging/deb/build"
 
 
 def build(folder: Path, package: Path | None, report: Callable[[str], None], codename: str = "") -> Manifest:
-    """`package` is our Debian package; None builds it from this checkout. `report` is told each step. Raises BuildError."""
+    """Build the installer's files and the node's system into `folder`, and return their manifest. Raises BuildError.
+
+    `package` is our Debian package; None builds it from this checkout. `report` is told each step.
+    """
     _check_machine(package)
     umask = os.umask(0o022)
     try:
@@ -52,6 +55,7 @@ def build(folder: Path, package: Path | None, report: Callable[[str], None], cod
 
 
 def _check_machine(package: Path | None) -> None:
+    """Raise BuildError unless this machine can build the installer: it has the tools and the package, and we are root."""
     demo.check_machine("installer", "build it on such a machine")
     if shutil.which("mmdebstrap") is None:
         raise BuildError("building the installer needs mmdebstrap; run `sudo apt-get install mmdebstrap`")
@@ -64,6 +68,7 @@ def _check_machine(package: Path | None) -> None:
 
 
 def _version(package: Path) -> str:
+    """Return the version of our Debian package. Raises BuildError if the file is something else."""
     show = ("dpkg-deb", "--show", "--showformat=${Package} ${Architecture} ${Version}", package.absolute())
     words = subprocess.run(show, capture_output=True, text=True, errors="replace", check=False).stdout.split()
     if words[:2] != ["ringstead", "amd64"]:
@@ -72,6 +77,7 @@ def _version(package: Path) -> str:
 
 
 def _assemble(scratch: Path, package: Path | None, report: Callable[[str], None], codename: str) -> Manifest:
+    """Make all files of a build in the folder `out` of `scratch`, and return their manifest."""
     out = scratch / "out"
     out.mkdir()
     if package is None:
@@ -92,11 +98,13 @@ def _assemble(scratch: Path, package: Path | None, report: Callable[[str], None]
 
 
 def _describe(path: Path) -> File:
+    """Return a file's size and MD5, for the manifest."""
     with path.open("rb") as file:
         return File(path.stat().st_size, hashlib.file_digest(file, "md5").hexdigest())
 
 
 def _deliver(source: Path, folder: Path, made: Manifest) -> None:
+    """Move a finished build into `folder`. The manifest goes last, so that it never describes a mix of two builds."""
     (source / manifest.NAME).write_text(made.dumps())
     folder.mkdir(parents=True, exist_ok=True)
     names = (*manifest.FILES, manifest.NAME)

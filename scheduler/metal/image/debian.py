@@ -68,7 +68,10 @@ class Debian:
 
 
 def prepare(cache: Path, scratch: Path, report: Callable[[str], None], codename: str = "") -> Debian:
-    """The release of this machine, unless another is named. The caller has locked the cache."""
+    """Return an installed Debian and the unpacked tools from the cache. They are made anew if Debian has newer packages.
+
+    It is the release of this machine, unless `codename` names another. The caller has locked the cache.
+    """
     codename = codename or platform.freedesktop_os_release().get("VERSION_CODENAME", "sid")
     report("reading Debian's list of packages")
     apt = packages.other_release(codename, scratch / "apt")
@@ -79,7 +82,8 @@ def prepare(cache: Path, scratch: Path, report: Callable[[str], None], codename:
     wanted = [*PACKAGES, *(name for name in NEWER_PACKAGES if name in offered)]
     plan = run("apt-get", "install", "--simulate", "--no-install-recommends", *apt, "?essential", *wanted, *TOOLS)
     versions = sorted(re.findall(rb"^Inst \S+ \(\S+", plan, re.MULTILINE))
-    folder = cache / f"{codename}-{hashlib.sha256(b''.join(versions)).hexdigest()[:16]}"
+    digest = hashlib.sha256(b"".join(versions)).hexdigest()
+    folder = cache / f"{codename}-{digest[:16]}"
     if not folder.exists():
         for old in cache.glob(f"{codename}-*"):
             shutil.rmtree(old)
@@ -104,6 +108,7 @@ def check_microcode(initramfs: bytes) -> None:
 
 
 def _bootstrap(codename: str, sources: Path, wanted: Sequence[str], root: Path) -> None:
+    """Install a minimal Debian with the `wanted` packages into the folder `root`, by mmdebstrap."""
     options = [
         *(f"--aptopt={line}" for line in _MIRROR_SETTING.findall(run("apt-config", "dump").decode())),
         *(f"--dpkgopt=path-exclude={pattern}" for pattern in _LEFT_OUT),

@@ -17,25 +17,22 @@ _OPTIONS_FILE: Final = "ringstead-options.cfg"
 
 
 def core(debian: Debian, scratch: Path, form: str, prefix: str, script: str = "") -> bytes:
-    """`form` is an output format of grub-mkimage. `script` runs before the configuration in `prefix` is read."""
-    (scratch / "early.cfg").write_text(script)
-    platform, modules = (UEFI, ("efi_gop", "efi_uga")) if form == UEFI else (BIOS, ("biosdisk",))
-    options = (
-        "-d",
-        debian.base.root / "usr/lib/grub" / platform,
-        "-O",
-        form,
-        "-p",
-        prefix,
-        "-c",
-        scratch / "early.cfg",
-    )
-    debian.base.run("grub-mkimage", *options, "-o", scratch / "core", *_MODULES, *modules)
+    """Build GRUB's core image, and return its bytes.
+
+    `form` is an output format of grub-mkimage. `script` runs before the configuration in `prefix` is read.
+    """
+    early = scratch / "early.cfg"
+    early.write_text(script)
+    platform = UEFI if form == UEFI else BIOS
+    drivers = ("efi_gop", "efi_uga") if form == UEFI else ("biosdisk",)
+    module_folder = debian.base.root / "usr/lib/grub" / platform
+    options = ("-d", module_folder, "-O", form, "-p", prefix, "-c", early)
+    debian.base.run("grub-mkimage", *options, "-o", scratch / "core", *_MODULES, *drivers)
     return (scratch / "core").read_bytes()
 
 
 def write_efi_partition(debian: Debian, target: Path, size_bytes: int, loader: bytes) -> None:
-    """A FAT file system with the loader that every firmware looks for."""
+    """Write the file `target` as a FAT file system that has `loader` at the path where every firmware looks."""
     folder = target.with_suffix(".files") / "EFI"
     (folder / "BOOT").mkdir(parents=True)
     (folder / "BOOT/BOOTX64.EFI").write_bytes(loader)
@@ -44,13 +41,17 @@ def write_efi_partition(debian: Debian, target: Path, size_bytes: int, loader: b
 
 
 def write_iso(debian: Debian, scratch: Path, initrd: Path, options: str, target: Path) -> int:
-    """Boots from a CD and from a USB stick, by BIOS and by UEFI. Returns the offset of its command line."""
+    """Write the installer's ISO, and return the offset of its command line.
+
+    It boots from a CD and from a USB stick, by BIOS and by UEFI.
+    """
     tree = scratch / "iso"
     (tree / "boot/grub").mkdir(parents=True)
     shutil.copyfile(debian.kernel, tree / "vmlinuz")
     shutil.copyfile(initrd, tree / "initrd")
     shutil.copyfile(FILES / "iso.cfg", tree / "boot/grub/grub.cfg")
-    (tree / _OPTIONS_FILE).write_bytes(placeholder := manifest.options_file(options))
+    placeholder = manifest.options_file(options)
+    (tree / _OPTIONS_FILE).write_bytes(placeholder)
     find = f"search --no-floppy --set=root --label {MEDIUM_LABEL}\nset prefix=($root)/boot/grub\n"
     (tree / "boot/bios.img").write_bytes(core(debian, scratch, f"{BIOS}-eltorito", "/boot/grub", find))
     write_efi_partition(debian, scratch / "iso-efi", 16 << 20, core(debian, scratch, UEFI, "/boot/grub", find))

@@ -46,7 +46,7 @@ class Manifest:
 
     @classmethod
     def loads(cls, text: str | bytes) -> Manifest:
-        """Ignores unknown fields. Raises ValueError."""
+        """Parse the text of `manifest.json`, ignoring unknown fields. Raises ValueError."""
         try:
             plain = json.loads(text)
             files = {name: File(int(each["size_bytes"]), str(each["md5"])) for name, each in plain["files"].items()}
@@ -61,14 +61,15 @@ class Manifest:
             raise ValueError("it is not the manifest of an installer") from None
 
     def iso_patch(self, options: str) -> tuple[int, bytes]:
-        """The offset and the bytes that make the ISO boot with `kernel_options` and these. Raises ValueError."""
+        """Return the offset and the bytes that make the ISO boot with `kernel_options` and these. Raises ValueError."""
         words = dict.fromkeys(f"{self.kernel_options} {options}".split())
         return self.iso_options_at, options_file(" ".join(words))
 
 
 def options_file(options: str) -> bytes:
-    """A GRUB script of `OPTIONS_BYTES` that sets the command line. Raises ValueError."""
+    """Return a GRUB script of exactly `OPTIONS_BYTES` that sets the kernel's command line. Raises ValueError."""
     script = f"set options='{options}'\n".encode()
-    if "'" in options or not (options.isascii() and options.isprintable()) or len(script) > OPTIONS_BYTES:
+    is_plain = options.isascii() and options.isprintable() and "'" not in options
+    if not is_plain or len(script) > OPTIONS_BYTES:
         raise ValueError("the kernel's command line is too long, or has a quote or a character outside ASCII")
     return script.ljust(OPTIONS_BYTES, b"\n")

@@ -50,7 +50,7 @@ _UNUSED: Final = shutil.ignore_patterns(
 
 
 def write_ramdisk(debian: Debian, root: Path, target: Path) -> None:
-    """`root` is a scratch folder."""
+    """Assemble the installer's ramdisk in the scratch folder `root`, and write it, compressed, to the file `target`."""
     packages.make_root(root)
     for folder in ("dev", "etc/acpi/PWRF", "proc", "run", "sys", "tmp", LIBRARIES):
         (root / folder).mkdir(parents=True)
@@ -61,7 +61,8 @@ def write_ramdisk(debian: Debian, root: Path, target: Path) -> None:
         add_program(debian.base, name, root)
     busybox = debian.tools.program("busybox")
     shutil.copy(busybox, root / "usr/bin")
-    for applet in {*run(busybox, "--list").decode().split()} - {*_PROGRAMS, "busybox"}:
+    applets = set(run(busybox, "--list").decode().split())
+    for applet in applets - {*_PROGRAMS, "busybox"}:
         (root / "usr/bin" / applet).symlink_to("busybox")
     (root / "usr/sbin/reboot").symlink_to("../bin/busybox")
     (root / "etc/mtab").symlink_to("../proc/mounts")
@@ -76,24 +77,29 @@ def write_ramdisk(debian: Debian, root: Path, target: Path) -> None:
 
 
 def pack(busybox: Path, root: Path) -> bytes:
-    """The folder as an archive that the kernel unpacks."""
+    """Return the folder `root` as a cpio archive, which the kernel can unpack."""
     names = "".join(f"{path.relative_to(root)}\n" for path in sorted(root.rglob("*")))
     return run(busybox, "cpio", "-o", "-H", "newc", "-R", "0:0", cwd=root, given=names.encode())
 
 
 def add_program(tree: Unpacked, name: str, root: Path) -> None:
+    """Copy a program from `tree` into the ramdisk's folder `root`, with the shared libraries that it needs."""
     program = tree.program(name)
     shutil.copyfile(program, root / "usr/bin" / name).chmod(0o755)
     _add_libraries(tree, [program], root)
 
 
 def _add_libraries(tree: Unpacked, files: Iterable[Path], root: Path) -> None:
+    """Copy the shared libraries that these files need from `tree` into the ramdisk's folder `root`."""
     for library in {library for file in files for library in tree.libraries(file)}:
         shutil.copyfile(library, root / LIBRARIES / library.name)
 
 
 def _add_python(base: Unpacked, root: Path) -> None:
-    """Only as byte code: compiling at each boot would take many seconds under emulation."""
+    """Put Python's standard library and our installer into the ramdisk, only as byte code.
+
+    Compiling at each boot would take many seconds under emulation.
+    """
     name = base.program("python3").resolve().name
     library = shutil.copytree(base.root / "usr/lib" / name, root / "usr/lib" / name, ignore=_UNUSED, symlinks=True)
     _add_libraries(base, library.glob("lib-dynload/*.so"), root)
@@ -104,13 +110,15 @@ def _add_python(base: Unpacked, root: Path) -> None:
 
 
 def _add_drivers(debian: Debian, root: Path) -> None:
-    base, version = debian.base, debian.kernel_version
-    source, target = (top / "usr/lib/modules" / version for top in (base.root, root))
+    """Copy the chosen kernel modules into the ramdisk, uncompressed, with those that they need and their firmware."""
+    base = debian.base
+    version = debian.kernel_version
+    source = base.root / "usr/lib/modules" / version
+    target = root / "usr/lib/modules" / version
     paths = [line.partition(":")[0] for line in (source / "modules.dep").read_text().splitlines()]
     names = {Path(path).name.partition(".ko")[0]: path for path in paths}
-    files = module_files(
-        base, version, [name for name, path in names.items() if name in _MODULES or _DRIVERS.match(path)]
-    )
+    wanted = [name for name, path in names.items() if name in _MODULES or _DRIVERS.match(path)]
+    files = module_files(base, version, wanted)
     for file in files:
         copy = target / str(file.resolve().relative_to(source.resolve())).removesuffix(".xz")
         copy.parent.mkdir(parents=True, exist_ok=True)
@@ -119,6 +127,7 @@ def _add_drivers(debian: Debian, root: Path) -> None:
         shutil.copy(source / name, target)
     base.run("depmod", "-b", root, version)
     for name in base.run("modinfo", "-F", "firmware", *files).decode().splitlines():
-        if (file := base.root / "usr/lib/firmware" / name).is_file():
+        file = base.root / "usr/lib/firmware" / name
+        if file.is_file():
             (root / "usr/lib/firmware" / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(file, root / "usr/lib/firmware" / name)

@@ -23,7 +23,9 @@ from scheduler.metal.image import grub
 from scheduler.metal.image.debian import FIRMWARE, Debian
 from scheduler.metal.image.program import FILES, copy_installer
 
-_CORE_AT, _EFI_AT, _ROOT_AT = 1 * MIB, 2 * MIB, 128 * MIB
+_CORE_AT: Final = 1 * MIB
+_EFI_AT: Final = 2 * MIB
+_ROOT_AT: Final = 128 * MIB
 _JOURNAL_MIB: Final = 64
 _UNITS: Final = ("ringstead-first-boot.service", "ringstead-ssh-keys.service")
 _PROGRAM: Final = "usr/local/lib/ringstead-first-boot"
@@ -47,8 +49,12 @@ Signed-By: {2}
 
 
 def write_system(debian: Debian, package: Path, scratch: Path, target: Path) -> None:
-    """`scratch` is on the file system of the cache."""
-    root, disk = scratch / "system", scratch / "system.raw"
+    """Write the node's system to `target`: a compressed disk image of Debian with our package.
+
+    `scratch` is a folder on the file system of the cache.
+    """
+    root = scratch / "system"
+    disk = scratch / "system.raw"
     _fill_root(debian, package, root)
     content_bytes = int(run("du", "-s", "-B1", root).split()[0])
     root_mib = content_bytes * 11 // 10 // MIB + _JOURNAL_MIB + 64
@@ -68,6 +74,7 @@ def write_system(debian: Debian, package: Path, scratch: Path, target: Path) -> 
 
 
 def _fill_root(debian: Debian, package: Path, root: Path) -> None:
+    """Make the system's files in the folder `root`: Debian, our package and the first boot, without traces of the build."""
     # dpkg replaces files in /usr and never changes one, so links to the cache are safe there.
     root.mkdir()
     for folder in debian.base.root.iterdir():
@@ -91,15 +98,18 @@ def _fill_root(debian: Debian, package: Path, root: Path) -> None:
     (root / "etc/ssh/sshd_config.d/host-key.conf").write_text("HostKey /etc/ssh/ssh_host_ed25519_key\n")
     (root / "etc/default/locale").write_text("LANG=C.UTF-8\n")
     for platform in (grub.BIOS, grub.UEFI):
-        modules, only_modules = root / "usr/lib/grub" / platform, shutil.ignore_patterns("monolithic")
+        modules = root / "usr/lib/grub" / platform
+        only_modules = shutil.ignore_patterns("monolithic")
         shutil.copytree(modules, root / "boot/grub" / platform, ignore=only_modules)
     shutil.copyfile(FILES / "system.cfg", root / "boot/grub/grub.cfg")
 
 
 def _add_boot_loaders(debian: Debian, scratch: Path, disk: Path) -> None:
-    """Both read their configuration from the disk that they were loaded from."""
-    prefix, sector = "(,gpt3)/boot/grub", _CORE_AT // SECTOR_BYTES
-    grub.write_efi_partition(debian, scratch / "efi", _ROOT_AT - _EFI_AT, grub.core(debian, scratch, grub.UEFI, prefix))
+    """Write GRUB for BIOS and for UEFI into the disk image. Both read their configuration from their own disk."""
+    prefix = "(,gpt3)/boot/grub"
+    sector = _CORE_AT // SECTOR_BYTES
+    uefi_loader = grub.core(debian, scratch, grub.UEFI, prefix)
+    grub.write_efi_partition(debian, scratch / "efi", _ROOT_AT - _EFI_AT, uefi_loader)
     boot = bytearray((debian.base.root / "usr/lib/grub" / grub.BIOS / "boot.img").read_bytes()[:440])
     core = bytearray(grub.core(debian, scratch, grub.BIOS, prefix))
     # As grub-bios-setup does: the boot sector names the core's first sector, and that names the second.

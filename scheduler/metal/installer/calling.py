@@ -33,10 +33,15 @@ class LogTail(logging.Handler):
 
 
 class Session:
-    """`carry_out` runs in a thread, and raises InstallError."""
+    """The calls of one boot to the cluster, and the order that they bring.
+
+    `carry_out` does an order's work. It runs in a thread, and raises InstallError.
+    """
 
     def __init__(self, cluster: Cluster, secret: str, carry_out: Callable[[Order, Progress], None]) -> None:
-        self._cluster, self._secret, self._carry_out = cluster, secret, carry_out
+        self._cluster = cluster
+        self._secret = secret
+        self._carry_out = carry_out
         self._boot_id = read_text(Path("/proc/sys/kernel/random/boot_id"))
         self._begun: set[str] = set()
         self._progress = Progress()
@@ -46,16 +51,22 @@ class Session:
 
     @property
     def report(self) -> Report:
+        """How the present or last order is doing."""
         return self._progress.report
 
     @property
     def is_working(self) -> bool:
+        """Whether an order has begun and not yet ended."""
         return bool(self._begun) and not self.report.is_ended
 
     def call(self, caller: Caller, report: Report, inventory: Inventory | None = None) -> Reply | None:
-        """One call; None if no server answers. Take `report` before the inventory, which an order renews at its end."""
+        """Call the cluster once, and start or stop an order as its reply says. Returns None if no server answers.
+
+        Take `report` before the inventory, which an order renews at its end.
+        """
+        call = Call(self._secret, caller, self._boot_id, inventory, report, self.log.text)
         try:
-            reply = self._cluster.call(Call(self._secret, caller, self._boot_id, inventory, report, self.log.text))
+            reply = self._cluster.call(call)
         except InstallError as error:
             self._say(str(error))
             return None
@@ -69,16 +80,18 @@ class Session:
         return reply
 
     def pause(self) -> None:
-        """Until the next call is due, or the order ends."""
+        """Block until the next call is due, or the order ends."""
         if self._ended.wait(protocol.CALL_S):
             self._ended.clear()
 
     def _say(self, message: str) -> None:
+        """Log a message, unless it is empty or repeats the last one."""
         if message and message != self._said:
             log.info("%s", message)
         self._said = message
 
     def _work(self, order: Order, progress: Progress) -> None:
+        """Carry out an order, and put its end and its error, if any, into its report. This is the order's thread."""
         why = ""
         try:
             self._carry_out(order, progress)

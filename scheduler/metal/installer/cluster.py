@@ -39,13 +39,18 @@ class Refused(OSError):
 
 
 class Cluster:
-    """`servers` are like `192.0.2.1:8090` or `[2001:db8::1]:8090`. `ca` is DER in base64. Raises ValueError."""
+    """A client of the cluster's boot servers.
+
+    `servers` are like `192.0.2.1:8090` or `[2001:db8::1]:8090`. `ca` is DER in base64. Raises ValueError.
+    """
 
     def __init__(self, servers: Sequence[str], ca: str) -> None:
-        self.servers, self.ca = tuple(servers), ca
-        self._addresses = [
-            (host.strip("[]"), int(port)) for host, _, port in (each.rpartition(":") for each in servers)
-        ]
+        self.servers = tuple(servers)
+        self.ca = ca
+        self._addresses: list[tuple[str, int]] = []
+        for server in servers:
+            host, _, port = server.rpartition(":")
+            self._addresses.append((host.strip("[]"), int(port)))
         self._preferred = 0
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._context.check_hostname = False
@@ -56,14 +61,13 @@ class Cluster:
             raise ValueError("the CA is no certificate") from None
 
     def call(self, call: Call) -> Reply:
-        """Tries each server once. Raises InstallError."""
+        """Send a call, and return the first server's reply. Each is tried once. Raises InstallError if none answers."""
         body = json.dumps(protocol.encode(call)).encode()
+        headers = {"Content-Type": "application/json"}
         why = ""
         for index in self.turns():
             try:
-                with closing(
-                    self.request(index, "POST", "/call", body, {"Content-Type": "application/json"})
-                ) as answer:
+                with closing(self.request(index, "POST", "/call", body, headers)) as answer:
                     reply = protocol.decode(Reply, json.loads(answer.read(_REPLY_BYTES_MAX)))
             except (*_FAILURES, ValueError) as error:
                 why = f"{self.servers[index]}: {error}"
@@ -73,8 +77,12 @@ class Cluster:
         raise InstallError(f"the cluster does not answer ({why})")
 
     def own_address(self) -> str:
-        """From which the kernel would call; empty without a route to any server. This sends nothing."""
-        for host, port in (self._addresses[index] for index in self.turns()):
+        """Return the local address from which the kernel would call; empty without a route to any server.
+
+        This sends nothing.
+        """
+        for index in self.turns():
+            host, port = self._addresses[index]
             family = socket.AF_INET6 if ":" in host else socket.AF_INET
             with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
                 probe.connect((host, port))
@@ -82,13 +90,16 @@ class Cluster:
         return ""
 
     def turns(self) -> list[int]:
-        """The indexes of all servers, from the one that answered last."""
+        """Return the indexes of all servers in the order to try them: from the one that answered last."""
         return [(self._preferred + step) % len(self.servers) for step in range(len(self.servers))]
 
     def request(
         self, index: int, method: str, path: str, body: bytes | None, headers: dict[str, str]
     ) -> http.client.HTTPResponse:
-        """Closing the response closes its connection."""
+        """Send a request to the server of this index, and return the response, with its body unread.
+
+        Closing the response closes its connection. Raises Refused unless the status is 200 or 206.
+        """
         with closing(http.client.HTTPConnection(*self._addresses[index])) as connection:
             plain = socket.create_connection(self._addresses[index], _CONNECT_S)
             plain.settimeout(_ANSWER_S)
@@ -109,16 +120,21 @@ class Reader:
     """Reads a download from an offset. After a failure it goes on at the same byte on the next server."""
 
     def __init__(self, cluster: Cluster, download: Download, progress: Progress, at: int = 0) -> None:
-        self._cluster, self._download, self._progress, self._at = cluster, download, progress, at
+        self._cluster = cluster
+        self._download = download
+        self._progress = progress
+        self._at = at
         self._turns = cluster.turns()
         self._response: http.client.HTTPResponse | None = None
 
     def read(self, size_bytes: int) -> bytes:
+        """Return the download's next `size_bytes`, or fewer at its end. Raises InstallError."""
         buffer = bytearray(size_bytes)
-        return bytes(buffer[: self.readinto(memoryview(buffer))])
+        count = self.readinto(memoryview(buffer))
+        return bytes(buffer[:count])
 
     def readinto(self, view: memoryview) -> int:
-        """Fills the view, unless the download ends first. Raises InstallError."""
+        """Fill the view with the download's next bytes, unless it ends first, and return their count. Raises InstallError."""
         view = view[: max(0, self._download.size_bytes - self._at)]
         filled = failure_count = refusal_count = 0
         deadline = time.monotonic() + _STALLED_S_MAX
@@ -131,7 +147,8 @@ class Reader:
                 self.close()
                 self._turns.append(self._turns.pop(0))
                 failure_count += 1
-                refusal_count = refusal_count + 1 if isinstance(error, Refused) and error.is_final else 0
+                is_final = isinstance(error, Refused) and error.is_final
+                refusal_count = refusal_count + 1 if is_final else 0
                 if refusal_count >= len(self._turns) or time.monotonic() > deadline:
                     raise InstallError(f"the image can't be downloaded: {error}") from None
                 if failure_count > len(self._turns):
@@ -139,12 +156,14 @@ class Reader:
         return filled
 
     def _read_some(self, view: memoryview) -> int:
+        """Read at least one byte from the present server, connecting first if needed. Returns the count."""
         if self._response is None:
             headers = {"Range": f"bytes={self._at}-"}
             self._response = self._cluster.request(self._turns[0], "GET", self._download.path, None, headers)
             if self._at and self._response.status != 206:
                 raise OSError("it ignores Range")
-        if not (count := self._response.readinto(view)):
+        count = self._response.readinto(view)
+        if not count:
             raise OSError("the connection has ended early")
         self._at += count
         return count

@@ -22,13 +22,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from ringstead_common.control_characters import remove_unprintable
 from scheduler.formats.installer_protocol import DATA_LABEL, UNKNOWN_DEVICE, Disk
 from scheduler.metal.installer.drive import SECTOR_BYTES, set_read_only
 from scheduler.metal.installer.work import MIB, InstallError, log, run
 
 MEDIUM_LABEL: Final = "RINGSTEAD_INSTALLER"
-"""Of the ISO, which may be on a USB stick."""
-_DEVICE_FILE, _KEY_FILE = "device.json", "cluster.key"
+"""The label of the installer's ISO, which may be on a USB stick."""
+_DEVICE_FILE: Final = "device.json"
+_KEY_FILE: Final = "cluster.key"
 _KEY_FOLDERS: Final = (
     "var/lib/ringstead",
     "lib/ringstead",
@@ -58,11 +60,16 @@ class Area:
     is_empty: bool = False
 
     def words(self) -> list[str]:
-        return [each for each in (self.table, f'{self.kind} "{self.label}"' if self.label else self.kind) if each]
+        """Describe the area for `Disk.contents`: its partition table and its signature, as far as it has them."""
+        signature = f'{self.kind} "{self.label}"' if self.label else self.kind
+        return [word for word in (self.table, signature) if word]
 
 
 def inspect(disk: Disk) -> tuple[Disk, list[Area]]:
-    """Makes the disk read-only, and returns it with its contents. The first area is the whole disk."""
+    """Make a disk read-only, and find out what is on it. Returns the disk with its contents, and its areas.
+
+    The first area is the whole disk. A disk that cannot be read counts as one that may hold a device.
+    """
     try:
         set_read_only(disk.name, True)
         areas = [_look_inside(disk, area) for area in read_areas(disk)]
@@ -70,45 +77,59 @@ def inspect(disk: Disk) -> tuple[Disk, list[Area]]:
         log.info("%s can't be read: %s", disk.name, error)
         areas = [Area(0, disk.size_bytes, "unreadable", device=UNKNOWN_DEVICE)]
     devices = [area.device for area in areas if area.device]
-    return replace(
+    named = [name for name in devices if name != UNKNOWN_DEVICE]
+    device = ",".join(named)
+    if devices and not named:
+        device = UNKNOWN_DEVICE
+    inspected = replace(
         disk,
         contents=tuple(word for area in areas for word in area.words()),
-        device=",".join(name for name in devices if name != UNKNOWN_DEVICE) or "".join(devices[:1]),
+        device=device,
         is_system=any(area.is_system for area in areas),
         is_spare=len(areas) == 1 and areas[0].label == DATA_LABEL and areas[0].is_empty,
-    ), areas
+    )
+    return inspected, areas
 
 
 def read_areas(disk: Disk) -> list[Area]:
-    """Only the signatures. Raises OSError and InstallError."""
-    areas = [_probe(disk, 0, disk.size_bytes)]
-    if areas[0].table:
-        for line in run(
-            "partx", "--show", "--noheadings", "--output=START,SECTORS", disk.name, accept=(1,)
-        ).splitlines():
+    """Return the signatures of the whole disk and of each partition. Nothing is mounted. Raises OSError and InstallError."""
+    whole = _probe(disk, 0, disk.size_bytes)
+    areas = [whole]
+    if whole.table:
+        listing = run("partx", "--show", "--noheadings", "--output=START,SECTORS", disk.name, accept=(1,))
+        for line in listing.splitlines():
             at, size_bytes = (int(word) * SECTOR_BYTES for word in line.split())
             if at < disk.size_bytes and size_bytes:
-                areas.append(replace(_probe(disk, at, min(size_bytes, disk.size_bytes - at)), table=""))
+                partition = _probe(disk, at, min(size_bytes, disk.size_bytes - at))
+                areas.append(replace(partition, table=""))
     return areas
 
 
 def _probe(disk: Disk, at: int, size_bytes: int) -> Area:
+    """Ask blkid for the signature, label, UUID and partition table in a range of the disk."""
     with open(disk.name, "rb", buffering=0) as file:
         os.pread(file.fileno(), 128 << 10, at)  # blkid reports a read error as an empty disk
     listing = run("blkid", "-p", "-o", "udev", "-O", str(at), "-S", str(size_bytes), disk.name, accept=(2, 8))
-    found = {name: value for name, _, value in (line.partition("=") for line in listing.splitlines())}
+    found = {}
+    for line in listing.splitlines():
+        name, _, value = line.partition("=")
+        found[name] = value
     label = re.sub(r"\\x([0-9a-f]{2})", lambda match: chr(int(match[1], 16)), found.get("ID_FS_LABEL_ENC", ""))
     return Area(
         at,
         size_bytes,
-        "several" if "ID_FS_AMBIVALENT" in found else found.get("ID_FS_TYPE", ""),
-        "".join(filter(str.isprintable, label)),
-        found.get("ID_FS_UUID", ""),
-        found.get("ID_PART_TABLE_TYPE", ""),
+        kind="several" if "ID_FS_AMBIVALENT" in found else found.get("ID_FS_TYPE", ""),
+        label=remove_unprintable(label),
+        uuid=found.get("ID_FS_UUID", ""),
+        table=found.get("ID_PART_TABLE_TYPE", ""),
     )
 
 
 def _look_inside(disk: Disk, area: Area) -> Area:
+    """Return the area with what its file system holds: a device, a node's system, or nothing at all.
+
+    What may hold a device but cannot be opened gets UNKNOWN_DEVICE.
+    """
     if area.kind not in _NO_REPLAY:
         return replace(area, device=UNKNOWN_DEVICE) if _OPAQUE.fullmatch(area.kind) else area
     try:
@@ -128,7 +149,10 @@ def _look_inside(disk: Disk, area: Area) -> Area:
 
 @contextmanager
 def mounted(disk: Disk, area: Area, options: str) -> Iterator[Path]:
-    """Through a loop device, so that the kernel need not know the partition."""
+    """Mount an area in a temporary folder for the block, and yield that folder.
+
+    It goes through a loop device, so that the kernel need not know the partition.
+    """
     folder = Path(tempfile.mkdtemp(prefix="ringstead-mount-"))
     try:
         place = f"loop,offset={area.at},sizelimit={area.size_bytes}"
@@ -142,6 +166,7 @@ def mounted(disk: Disk, area: Area, options: str) -> Iterator[Path]:
 
 
 def _read_files(disk: Disk, area: Area, options: str) -> Area:
+    """Mount an area with these options, and return it with what its files show: a device, a node's system, or nothing."""
     with mounted(disk, area, options) as root:
         names = set(os.listdir(root)) - {"lost+found"}
         device = ""
@@ -154,7 +179,10 @@ def _read_files(disk: Disk, area: Area, options: str) -> Area:
 
 
 def _has_file(root: Path, name: str) -> bool:
-    """A link that leads out of the file system does not count. Raises OSError if the file system is damaged."""
+    """Tell whether `name` is a file below `root`, reached without a link, which could lead out of the file system.
+
+    Raises OSError if the file system is damaged.
+    """
     path = root
     for part in Path(name).parts:
         path /= part
@@ -164,6 +192,7 @@ def _has_file(root: Path, name: str) -> bool:
 
 
 def _device_name(file: Path) -> str:
+    """Return the name in a device's `device.json`; UNKNOWN_DEVICE if it has none that can be used."""
     if not _has_file(file.parent, file.name):
         return UNKNOWN_DEVICE
     with file.open("rb") as opened:
@@ -175,7 +204,10 @@ def _device_name(file: Path) -> str:
 
 
 def _names_in_journal(disk: Disk, area: Area) -> set[str]:
-    """Which of our two file names are anywhere in the journal, which is inode 8. Raises InstallError without one."""
+    """Return which of `device.json` and `cluster.key` occur anywhere in the area's ext journal, which is inode 8.
+
+    Raises InstallError if there is no such journal, or it cannot be read.
+    """
     names: set[str] = set()
     window = b""
     if area.kind.startswith("ext"):

@@ -25,8 +25,11 @@ ZERO_STEP_BYTES: Final = 256 * MIB
 ZEROS: Final = bytes(BUFFER_BYTES)
 """`ZEROS.startswith(view)` is memcmp. Comparing views with `==` is a hundred times slower."""
 _PAGE_BYTES: Final = 4096
-_BLKROSET, _BLKSSZGET = 0x125D, 0x1268
-_KEEP_SIZE, _PUNCH_HOLE, _ZERO_RANGE = 0x01, 0x02, 0x10
+_BLKROSET: Final = 0x125D
+_BLKSSZGET: Final = 0x1268
+_KEEP_SIZE: Final = 0x01
+_PUNCH_HOLE: Final = 0x02
+_ZERO_RANGE: Final = 0x10
 _fallocate: Final = ctypes.CDLL(None, use_errno=True).fallocate
 _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
 
@@ -44,13 +47,14 @@ class Buffer:
 
 
 def set_read_only(path: str, is_read_only: bool) -> None:
-    """It also holds for the partitions. A plain file has no such flag."""
+    """Set or clear the kernel's read-only flag of a disk, which also holds for its partitions. A plain file has none."""
     if Path(path).is_block_device():
         with open(path, "rb", buffering=0) as file:
             fcntl.ioctl(file, _BLKROSET, struct.pack("i", is_read_only))
 
 
 def sector_bytes(path: str) -> int:
+    """Return the logical sector size of a disk; 512 for a plain file."""
     if not Path(path).is_block_device():
         return SECTOR_BYTES
     with open(path, "rb", buffering=0) as file:
@@ -59,7 +63,7 @@ def sector_bytes(path: str) -> int:
 
 @contextmanager
 def opened(disk: Disk) -> Iterator[Drive]:
-    """The disk is writable only in this block, for other programs too."""
+    """Open a disk for direct writing, and sync it at the end. It is writable only in this block, for other programs too."""
     set_read_only(disk.name, False)
     try:
         descriptor = os.open(disk.name, os.O_RDWR | os.O_DIRECT)
@@ -75,20 +79,24 @@ def opened(disk: Disk) -> Iterator[Drive]:
 
 
 class Drive:
-    """Offsets and lengths are whole sectors. One thread at a time may use it. Raises OSError and InstallError."""
+    """An open disk. Offsets and lengths are whole sectors. One thread at a time may use it.
+
+    The methods raise OSError and InstallError.
+    """
 
     def __init__(self, disk: Disk, descriptor: int) -> None:
-        self.disk, self._descriptor = disk, descriptor
+        self.disk = disk
+        self._descriptor = descriptor
         self._scratch = Buffer()
 
     def write(self, at: int, view: memoryview) -> None:
-        """`view` is part of a Buffer."""
+        """Write `view`, which is part of a Buffer, at an offset. Then read it back and compare."""
         if os.pwrite(self._descriptor, view, at) != len(view):
             raise OSError(errno.ENOSPC, "it has taken only a part of the data")
         self._compare(at, view)
 
     def put(self, at: int, data: bytes) -> None:
-        """Like `write`, for any bytes. They are filled up to a whole sector."""
+        """Write any bytes at an offset and verify them, as `write` does. They are filled up with zeros to a whole sector."""
         buffer = Buffer()
         for start in range(0, len(data), BUFFER_BYTES):
             piece = data[start : start + BUFFER_BYTES]
@@ -97,16 +105,20 @@ class Drive:
             self.write(at + start, buffer.view[: len(piece)])
 
     def zero(self, at: int, size_bytes: int) -> None:
-        """Makes a range read as zeros, and checks its beginning.
+        """Make a range read as zeros, and check its beginning.
 
         A plain discard would not do: a disk may ignore it. Punching a hole frees the blocks only where the disk promises
         zeros. Other disks get a command that zeroes a range, or else zeros from the kernel.
         """
-        if all(_fallocate(self._descriptor, mode | _KEEP_SIZE, at, size_bytes) for mode in (_PUNCH_HOLE, _ZERO_RANGE)):
+        for mode in (_PUNCH_HOLE, _ZERO_RANGE):
+            if _fallocate(self._descriptor, mode | _KEEP_SIZE, at, size_bytes) == 0:
+                break
+        else:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         self.check_zeros(at, min(size_bytes, _PAGE_BYTES))
 
     def check_zeros(self, at: int, size_bytes: int) -> None:
+        """Read a whole range, and raise InstallError unless it is all zeros."""
         for start in range(at, at + size_bytes, BUFFER_BYTES):
             self._compare(start, memoryview(ZEROS)[: at + size_bytes - start])
 
@@ -114,6 +126,7 @@ class Drive:
         os.fsync(self._descriptor)
 
     def _compare(self, at: int, expected: memoryview) -> None:
+        """Read from the disk at an offset, and raise InstallError unless it has the expected bytes."""
         count = os.preadv(self._descriptor, [self._scratch.view[: len(expected)]], at)
         if count != len(expected) or not self._scratch.starts_with(expected):
             raise InstallError(

@@ -14,7 +14,10 @@ _EDGE_BYTES: Final = 8 * MIB
 
 
 def erase_signatures(drive: Drive, areas: Sequence[Area]) -> None:
-    """The partition table goes last, so that a repetition still finds the partitions."""
+    """Zero both ends of each area, where its signatures are, and check that the disk then shows none.
+
+    The partition table goes last, so that a repetition still finds the partitions.
+    """
     for area in reversed(areas):
         edge_bytes = min(_EDGE_BYTES, area.size_bytes)
         for at in (area.at + area.size_bytes - edge_bytes, area.at):
@@ -26,10 +29,12 @@ def erase_signatures(drive: Drive, areas: Sequence[Area]) -> None:
 
 
 def erase_all(drive: Drive, progress: Progress) -> None:
+    """Zero the whole disk, and then read all of it back to check that."""
     size_bytes = drive.disk.size_bytes
     for verb, act in (("erasing", drive.zero), ("checking", drive.check_zeros)):
         progress.begin(f"{verb} the disk {drive.disk.serial}", size_bytes)
         for at in range(0, size_bytes, ZERO_STEP_BYTES):
-            act(at, step_bytes := min(ZERO_STEP_BYTES, size_bytes - at))
+            step_bytes = min(ZERO_STEP_BYTES, size_bytes - at)
+            act(at, step_bytes)
             progress.advance(step_bytes)
         drive.sync()

@@ -29,18 +29,21 @@ TRY_NEXT: Final = ("does not answer", "has no record of the device")
 
 
 class Joiner:
-    """`root` is that of the system."""
+    """Makes a newly installed system a node. `root` is that system's root folder."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._settings = FirstBoot(**json.loads((root / FIRST_BOOT_FILE).read_text()))
-        self._is_node = self._has_tried = False
-        self.session = Session(
-            Cluster(self._settings.servers, self._settings.ca), self._settings.secret, self._carry_out
-        )
+        self._is_node = False
+        self._has_tried = False
+        cluster = Cluster(self._settings.servers, self._settings.ca)
+        self.session = Session(cluster, self._settings.secret, self._carry_out)
 
     def call(self) -> bool:
-        """One call. Whether the cluster is finished with this machine, and the secret is gone."""
+        """Call the cluster once. Returns True when it is finished with this machine; the secret is then deleted.
+
+        A node that an earlier boot has joined is started first.
+        """
         if not self._has_tried and (self._root / NODE_FILE).exists():
             try:
                 self._start()
@@ -55,6 +58,7 @@ class Joiner:
         return True
 
     def _carry_out(self, order: Order, progress: Progress) -> None:
+        """Carry out an order to join: run `node join`, or only start the node if that has finished before."""
         if order.join is None:
             raise InstallError(TOO_OLD)
         progress.begin("joining the cluster")
@@ -64,32 +68,40 @@ class Joiner:
             self._start()
 
     def _disks(self, points: Sequence[str]) -> list[Path]:
+        """Return the paths of these mount points of data disks. Raises InstallError if one is not mounted."""
         paths = [self._root / point.lstrip("/") for point in points]
         if missing := [path for path in paths if not path.is_mount()]:
             raise InstallError(f"the data disk of {missing[0]} is not mounted; see `journalctl -b` on the machine")
         return paths
 
     def _join(self, order: Join, progress: Progress) -> None:
+        """Run `node join` with one token after another, until one works or fails for a reason that all would share.
+
+        What an earlier attempt has left is removed before each. Raises InstallError.
+        """
         self._has_tried = True
-        kept, formatted = self._disks(self._settings.kept), self._disks(self._settings.formatted)
-        errors = []
+        kept = self._disks(self._settings.kept)
+        formatted = self._disks(self._settings.formatted)
+        state_folders = [self._root / name for name in STATE_FOLDERS]
+        failure = "the order has no token"
         for token in order.tokens:
             progress.advance(0)
-            for folder in (*(self._root / name for name in STATE_FOLDERS), *formatted):
+            for folder in (*state_folders, *formatted):
                 _empty(folder)
             try:
                 run("ringstead", "node", "join", "-", *order.options, *kept, *formatted, given=token)
             except InstallError as error:
-                errors.append(str(error).removeprefix("ringstead: ").replace(token, "TOKEN"))
-                log.info("%s", errors[-1])
-                if (self._root / NODE_FILE).exists() or not any(words in errors[-1] for words in TRY_NEXT):
+                failure = str(error).removeprefix("ringstead: ").replace(token, "TOKEN")
+                log.info("%s", failure)
+                if (self._root / NODE_FILE).exists() or not _is_worth_another_token(failure):
                     break
             else:
                 self._become_node()
                 return
-        raise InstallError(errors[-1] if errors else "the order has no token")
+        raise InstallError(failure)
 
     def _start(self) -> None:
+        """Start a node whose `node join` has written node.toml, after giving its files to the user `ringstead`."""
         self._has_tried = True
         # `node join` hands these over after it has written node.toml.
         names = (NODE_FILE, STATE_FOLDERS[0], *self._settings.kept, *self._settings.formatted)
@@ -104,11 +116,21 @@ class Joiner:
         self._become_node()
 
     def _become_node(self) -> None:
+        """Sync the disks, and note that the node runs, which the next call reports."""
         os.sync()  # systemd's links, which start the node at the next boot
         self._is_node = True
 
 
+def _is_worth_another_token(failure: str) -> bool:
+    """Tell whether `node join` has failed because of the node that its token names.
+
+    It is another process, whose exit code does not tell that. So this looks at the text of its last line.
+    """
+    return any(words in failure for words in TRY_NEXT)
+
+
 def _empty(folder: Path) -> None:
+    """Delete all that is in a folder, except `lost+found`."""
     for path in folder.glob("*"):
         if path.is_symlink() or not path.is_dir():
             path.unlink()
@@ -117,6 +139,7 @@ def _empty(folder: Path) -> None:
 
 
 def main() -> None:
+    """Call the cluster until it has made this system a node, and is finished with it."""
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     joiner = Joiner(Path("/"))
     log.addHandler(joiner.session.log)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from ringstead_common.control_characters import remove_unprintable
 from scheduler.formats.installer_protocol import Disk, Inventory
 from scheduler.metal.installer.drive import SECTOR_BYTES
 from scheduler.metal.installer.work import read_text, run
@@ -17,34 +18,47 @@ _NO_DISK: Final = re.compile(r"(sr|fd)\d+|mmcblk\d+(boot\d+|rpmb)")
 
 
 class Drivers:
+    """Loads the kernel's drivers for devices as they appear."""
+
     def __init__(self) -> None:
         self._seen: set[str] = set()
         self._event_count = ""
 
     def load(self) -> bool:
-        """Whether there were new devices. A driver can bring more: a USB controller has a stick, which has a disk."""
+        """Load the drivers of all new devices, and tell whether there were any.
+
+        A driver can bring more devices: a USB controller has a stick, which has a disk.
+        """
         known_count = len(self._seen)
         while (count := read_text(SYS / "kernel/uevent_seqnum")) != self._event_count:
             self._event_count = count
-            if new := _aliases() - self._seen:
+            new = _aliases() - self._seen
+            if new:
                 self._seen |= new
                 run("modprobe", "--all", "--quiet", "--", *sorted(new), accept=(1,))
         return len(self._seen) > known_count
 
 
 def _aliases() -> set[str]:
-    """The names by which devices ask for their drivers. Buses such as `auxiliary` and `mmc` have no file `modalias`."""
+    """Return the names by which the present devices ask for their drivers.
+
+    They are read from `uevent`, because buses such as `auxiliary` and `mmc` have no file `modalias`.
+    """
     events = "\n".join(read_text(file) for file in SYS.glob("bus/*/devices/*/uevent"))
     return set(re.findall(r"^MODALIAS=(.+)", events, re.MULTILINE))
 
 
 def list_disks(sys: Path = SYS) -> list[Disk]:
-    """Whole disks with a medium, without their contents. One without a serial number of its own has its world wide name."""
+    """List the whole disks that have a medium, without their contents.
+
+    A disk without a serial number of its own gets its world wide name as one.
+    """
     disks = []
     for folder in sorted(sys.glob("block/*"), key=lambda each: (len(each.name), each.name)):
         size_bytes = int(read_text(folder / "size") or 0) * SECTOR_BYTES
         is_path = read_text(folder / "hidden") == "1"  # one of several to an NVMe namespace
-        if size_bytes and (folder / "device").exists() and not is_path and not _NO_DISK.fullmatch(folder.name):
+        is_hardware = (folder / "device").exists()
+        if size_bytes and is_hardware and not is_path and not _NO_DISK.fullmatch(folder.name):
             disks.append(
                 Disk(
                     f"/dev/{folder.name}",
@@ -58,7 +72,10 @@ def list_disks(sys: Path = SYS) -> list[Disk]:
     names = {disk.name: _world_wide_name(sys / "block" / Path(disk.name).name) for disk in disks}
 
     def needs_name(disk: Disk) -> bool:
-        """A RAID controller's volumes share a serial number. All give it up or none, so that it never passes to one."""
+        """Tell whether a disk takes its world wide name as its serial number: it has none, or shares it.
+
+        A RAID controller's volumes share a serial number. All give it up or none, so that it never passes to one.
+        """
         sharing = [names[each.name] for each in disks if each.serial == disk.serial]
         return not disk.serial or (len(sharing) > 1 and all(sharing))
 
@@ -66,11 +83,15 @@ def list_disks(sys: Path = SYS) -> list[Disk]:
 
 
 def _world_wide_name(folder: Path) -> str:
+    """Return the WWID of the disk with this folder in /sys/block; empty if it has none."""
     return _first_word(read_text(folder / "wwid"), read_text(folder / "device/wwid"))
 
 
 def _serial(folder: Path) -> str:
-    """Of virtio; of NVMe or MMC; of SCSI or SATA; or of a USB enclosure."""
+    """Return the serial number of the disk with this folder in /sys/block; empty if it has none.
+
+    It is that of virtio; of NVMe or MMC; of SCSI or SATA; or else of a USB enclosure.
+    """
     try:
         page = (folder / "device/vpd_pg80").read_bytes()[4:].decode(errors="replace")
     except OSError:
@@ -80,13 +101,15 @@ def _serial(folder: Path) -> str:
 
 
 def _first_word(*texts: str) -> str:
-    """The first text that is not blank, with `_` for its spaces."""
-    cleaned = ("_".join("".join(filter(str.isprintable, text)).split()) for text in texts)
-    return next(filter(None, cleaned), "")
+    """Return the first text that is not blank, as one printable word with `_` for its spaces."""
+    for text in texts:
+        if words := remove_unprintable(text).split():
+            return "_".join(words)
+    return ""
 
 
 def describe(sys: Path = SYS, proc: Path = Path("/proc")) -> Inventory:
-    """All but the NICs and disks."""
+    """Return the machine's inventory without its NICs and disks: identity, processors, memory and firmware."""
     dmi = sys / "class/dmi/id"
     models = re.findall(r"^model name\s*: (.*)", read_text(proc / "cpuinfo"), re.MULTILINE)
     return Inventory(
@@ -95,7 +118,7 @@ def describe(sys: Path = SYS, proc: Path = Path("/proc")) -> Inventory:
         product=read_text(dmi / "product_name"),
         serial=read_text(dmi / "product_serial"),
         architecture=os.uname().machine,
-        cpu_model="".join(models[:1]).strip(),
+        cpu_model=models[0].strip() if models else "",
         cpu_count=len(models),
         memory_bytes=_memory_bytes(sys, proc),
         firmware="uefi" if (sys / "firmware/efi").exists() else "bios",
@@ -103,7 +126,11 @@ def describe(sys: Path = SYS, proc: Path = Path("/proc")) -> Inventory:
 
 
 def _memory_bytes(sys: Path, proc: Path) -> int:
-    """What is installed. MemTotal lacks what the kernel and the firmware have set aside."""
+    """Return how much memory is installed. MemTotal is only the fallback: it lacks what kernel and firmware set aside."""
     memory = sys / "devices/system/memory"
-    installed = len(list(memory.glob("memory[0-9]*"))) * int(read_text(memory / "block_size_bytes") or "0", 16)
-    return installed or int(read_text(proc / "meminfo").split()[1]) << 10
+    block_count = len(list(memory.glob("memory[0-9]*")))
+    block_bytes = int(read_text(memory / "block_size_bytes") or "0", 16)
+    if block_count and block_bytes:
+        return block_count * block_bytes
+    total_kib = int(read_text(proc / "meminfo").split()[1])
+    return total_kib << 10

@@ -27,14 +27,15 @@ class Raw:
     """A file that is the disk itself. Where it ends early, the disk has zeros."""
 
     def __init__(self, file_bytes: int, disk_bytes: int) -> None:
-        self._file_bytes, self._disk_bytes = min(_whole_sectors(file_bytes), _whole_sectors(disk_bytes)), disk_bytes
+        self._file_bytes = min(_whole_sectors(file_bytes), _whole_sectors(disk_bytes))
+        self._disk_bytes = disk_bytes
 
     def extents(self) -> Iterator[Extent]:
-        """In the order of the file."""
+        """Yield the ranges of the file that are written, each with its place on the disk. A raw file has one."""
         yield Extent(0, 0, self._file_bytes)
 
     def holes(self) -> Iterator[tuple[int, int]]:
-        """Offsets and lengths on the disk."""
+        """Yield the offset and length of each range of the disk that the file has no bytes for."""
         yield self._file_bytes, _whole_sectors(self._disk_bytes) - self._file_bytes
 
 
@@ -58,15 +59,19 @@ class Vhd:
         self._table = array("I", read(table_at, 4 * count))
         if sys.byteorder == "little":
             self._table.byteswap()
-        self._block_bytes, self._disk_bytes = int(block_bytes), _whole_sectors(disk_bytes)
+        self._block_bytes = int(block_bytes)
+        self._disk_bytes = _whole_sectors(disk_bytes)
         used = (index for index, sector in enumerate(self._table) if sector != _UNUSED)
         self._order = array("I", sorted(used, key=self._table.__getitem__))
         end = table_at + 4 * count
         for extent in self.extents():
-            if extent.file_at < end or (end := extent.file_at + extent.size_bytes) > file_bytes:
+            overlaps = extent.file_at < end
+            end = extent.file_at + extent.size_bytes
+            if overlaps or end > file_bytes:
                 raise damaged
 
     def extents(self) -> Iterator[Extent]:
+        """Yield the file's blocks of data in the order of the file, each with its place on the disk."""
         bitmap_bytes = _whole_sectors(-(-self._block_bytes // (8 * SECTOR_BYTES)))
         for index in self._order:
             disk_at = index * self._block_bytes
@@ -74,9 +79,11 @@ class Vhd:
             yield Extent(file_at, disk_at, min(self._block_bytes, self._disk_bytes - disk_at))
 
     def holes(self) -> Iterator[tuple[int, int]]:
+        """Yield the offset and length of each range of the disk that the file has no block for."""
         at = 0
         for is_hole, blocks in groupby(self._table, _UNUSED.__eq__):
-            end = min(at + sum(1 for _ in blocks) * self._block_bytes, self._disk_bytes)
+            block_count = sum(1 for _ in blocks)
+            end = min(at + block_count * self._block_bytes, self._disk_bytes)
             if is_hole:
                 yield at, end - at
             at = end
@@ -84,4 +91,5 @@ class Vhd:
 
 
 def _whole_sectors(size_bytes: int) -> int:
+    """Round a size in bytes up to a multiple of the sector size."""
     return size_bytes + -size_bytes % SECTOR_BYTES

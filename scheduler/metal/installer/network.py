@@ -22,7 +22,10 @@ _ETHERNET: Final = "1"
 
 
 class Network:
-    """`boot_nic` is BOOTIF, and `fixed` is `ADDRESS/PREFIX,GATEWAY`. Both may be empty. Raises ValueError."""
+    """Gets the ramdisk an address, by DHCP or as the kernel's command line says. Raises ValueError.
+
+    `boot_nic` is BOOTIF, and `fixed` is `ADDRESS/PREFIX,GATEWAY`. Both may be empty.
+    """
 
     def __init__(self, boot_nic: str, fixed: str) -> None:
         self._boot_mac = boot_nic.lower().replace("-", ":")[-17:]
@@ -34,7 +37,10 @@ class Network:
         self._holder = ""
 
     def connect(self) -> None:
-        """Call it while the cluster does not answer."""
+        """Bring new NICs up, and start their DHCP clients or move the fixed address on.
+
+        Call it while the cluster does not answer.
+        """
         macs = _macs()
         wanted = [name for name in macs if macs[name] == self._boot_mac] or list(macs)
         for name in macs.keys() - self._raised:
@@ -49,6 +55,7 @@ class Network:
                 self._clients[name] = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def _move(self, names: list[str]) -> None:
+        """Move the fixed address and its route to the next of these NICs, in turn. A failure is only logged."""
         following = [name for name in names if name > self._holder] or names
         if not following or following[0] == self._holder:
             return
@@ -65,6 +72,7 @@ class Network:
 
 
 def _macs() -> dict[str, str]:
+    """Return the MAC of each physical Ethernet NIC, by its name."""
     folders = [each for each in sorted(_NICS.iterdir()) if (each / "device").exists()]
     return {each.name: read_text(each / "address") for each in folders if read_text(each / "type") == _ETHERNET}
 
@@ -74,7 +82,10 @@ def _has_link(name: str) -> bool:
 
 
 def read_nics(own_address: str) -> tuple[Nic, ...]:
-    """Of a NIC's addresses, `own_address` is preferred, and then one of IPv4."""
+    """List the NICs, each with its link, one address and its gateway.
+
+    Of a NIC's addresses, `own_address` is preferred, and then one of IPv4.
+    """
     addresses = re.findall(r"^\d+: (\S+)\s+inet6? (\S+) .*scope global", run("ip", "-o", "addr"), re.MULTILINE)
     routes = run("ip", "-4", "route") + run("ip", "-6", "route")
     gateways = re.findall(r"^default via (\S+) dev (\S+)", routes, re.MULTILINE)
@@ -82,10 +93,13 @@ def read_nics(own_address: str) -> tuple[Nic, ...]:
     for name, mac in _macs().items():
         own = [each for nic, each in addresses if nic == name] or [""]
         address = next((each for each in own if each.startswith(f"{own_address}/")), own[0])
-        gateway = next((each for each, nic in gateways if nic == name and (":" in each) == (":" in address)), "")
+        is_ipv6 = ":" in address
+        own_gateways = [each for each, nic in gateways if nic == name]
+        gateway = next((each for each in own_gateways if (":" in each) == is_ipv6), "")
         nics.append(Nic(name, mac, _has_link(name), address, gateway))
     return tuple(nics)
 
 
 def read_dns(nic: str) -> tuple[str, ...]:
+    """Return the DNS servers that DHCP has given to the NIC of this name."""
     return tuple(read_text(_DNS / nic).split())

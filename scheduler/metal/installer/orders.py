@@ -43,30 +43,38 @@ _FAT16_SERIAL_AT: Final = 39
 
 @dataclass(frozen=True)
 class Machine:
-    """`list_disks` gives the disks that are attached now, without their contents."""
+    """The disks and the firmware of the machine that the installer runs on.
+
+    `list_disks` gives the disks that are attached now, without their contents.
+    """
 
     list_disks: Callable[[], Sequence[Disk]]
     firmware: str
     efi_variables: Path = uefi.VARIABLES
 
     def inspect(self) -> tuple[Disk, ...]:
+        """Return the attached disks with their contents, except the installer's own USB stick."""
         found = (contents.inspect(disk) for disk in self.list_disks())
         return tuple(disk for disk, areas in found if areas[0].label != MEDIUM_LABEL)
 
     def find(self, serial: str) -> tuple[Disk, list[Area]]:
+        """Inspect the one disk with this serial number, and return it with its areas.
+
+        Raises InstallError if there is none, or more than one, or if it holds the installer.
+        """
         found = [disk for disk in self.list_disks() if serial and disk.serial == serial]
         if len(found) != 1:
-            raise InstallError(
-                f"the machine has {len(found) or 'no'} disk{'s' * bool(found)} with the serial number {serial!r}"
-            )
+            how_many = f"{len(found)} disks" if found else "no disk"
+            raise InstallError(f"the machine has {how_many} with the serial number {serial!r}")
         disk, areas = contents.inspect(found[0])
         if areas[0].label == MEDIUM_LABEL:
             raise InstallError(f"the disk {serial} holds the installer itself")
         return disk, areas
 
     def check(self, approval: Approval) -> tuple[Disk, list[Area]]:
+        """Inspect an approved disk, and return it with its areas. Raises InstallError if it holds more than was approved."""
         disk, areas = self.find(approval.serial)
-        if disk.device == UNKNOWN_DEVICE != approval.device:
+        if disk.device == UNKNOWN_DEVICE and approval.device != UNKNOWN_DEVICE:
             held = "may hold a Ringstead device"
         elif disk.device not in ("", approval.device):
             held = f"holds the Ringstead device {disk.device}"
@@ -77,17 +85,19 @@ class Machine:
         raise InstallError(f"the disk {disk.serial} {held}, which was not approved; inspect the machine again")
 
     def check_for_boot(self, approval: Approval, size_bytes: int) -> Disk:
+        """Check a disk as `check` does, and that it can take an image: it has `size_bytes`, in sectors of 512 bytes."""
         disk, _ = self.check(approval)
         if disk.size_bytes < size_bytes:
             sizes = f"it has {size_text(disk.size_bytes)}, and needs {size_text(size_bytes)}"
             raise InstallError(f"the disk {disk.serial} is too small: {sizes}")
-        if (sector_bytes := drive.sector_bytes(disk.name)) != SECTOR_BYTES:
+        sector_bytes = drive.sector_bytes(disk.name)
+        if sector_bytes != SECTOR_BYTES:
             raise InstallError(f"the disk {disk.serial} has sectors of {sector_bytes} bytes, and images need 512")
         return disk
 
     @contextmanager
     def overwrite(self, approval: Approval, progress: Progress) -> Iterator[Drive]:
-        """The disk, checked once more and without its signatures."""
+        """Check an approved disk once more, erase its signatures, and yield it open for writing."""
         disk, areas = self.check(approval)
         progress.begin(f"erasing the signatures of the disk {disk.serial}")
         progress.has_opened_disk = True
@@ -96,6 +106,7 @@ class Machine:
             yield opened
 
     def make_bootable(self, target: Drive, table: Table, progress: Progress) -> None:
+        """Write the partition table and, last, the boot sector. Under UEFI, also add a boot entry for the disk."""
         progress.begin("writing the boot sector")
         for at, data in table.sectors():
             target.sync()
@@ -105,6 +116,7 @@ class Machine:
 
 
 def erase(order: Erase, machine: Machine, progress: Progress) -> None:
+    """Erase the order's disks: all of each, or only its signatures. All are checked before the first is written."""
     for approval in order.disks:
         machine.check(approval)
     for approval in order.disks:
@@ -114,6 +126,7 @@ def erase(order: Erase, machine: Machine, progress: Progress) -> None:
 
 
 def write_image(order: WriteImage, machine: Machine, cluster: Cluster, progress: Progress) -> None:
+    """Stream a cloud image to its disk, add the config drives as partitions, and make the disk bootable."""
     progress.begin("checking the disk and the image")
     disk = machine.check_for_boot(order.disk, order.disk_bytes)
     layout, head = _read_ahead(order, cluster, progress)
@@ -139,7 +152,7 @@ def write_image(order: WriteImage, machine: Machine, cluster: Cluster, progress:
 
 
 def _read_ahead(order: WriteImage, cluster: Cluster, progress: Progress) -> tuple[layouts.Raw | layouts.Vhd, bytes]:
-    """The image's layout and the head of its disk, which a VHD may have anywhere in its file."""
+    """Fetch an image's layout and the head of its disk, which a VHD may have anywhere in its file. Nothing is written."""
 
     def read(at: int, size_bytes: int) -> bytes:
         with closing(Reader(cluster, order.image, progress, at)) as reader:
@@ -161,27 +174,34 @@ def _read_ahead(order: WriteImage, cluster: Cluster, progress: Progress) -> tupl
 
 
 def _forget_backup(target: Drive, table: Table, image_bytes: int) -> None:
-    """Recovery tools would find the image's copy of the GPT in the middle of the disk."""
-    if (
-        max((HEAD_BYTES, *(each.at + each.size_bytes for each in table.partitions() if each.at < image_bytes)))
-        <= table.old_backup_at
-        < image_bytes
-    ):
+    """Zero the image's backup GPT header, unless a partition may reach it. Recovery tools would find it in mid-disk."""
+    ends = [each.at + each.size_bytes for each in table.partitions() if each.at < image_bytes]
+    used_bytes = max([HEAD_BYTES, *ends])
+    if used_bytes <= table.old_backup_at < image_bytes:
         target.zero(table.old_backup_at, SECTOR_BYTES)
 
 
 def install_node(order: InstallNode, machine: Machine, cluster: Cluster, secret: str, progress: Progress) -> None:
+    """Write the node's system with this machine's settings, format the new data disks, and make the system bootable.
+
+    The system gets `secret`, with which its first boot asks for a join token.
+    """
     progress.begin("checking the disks")
     serials = [order.system_disk.serial, *(each.serial for each in order.data), *order.kept]
     if twice := [serial for serial in serials if serials.count(serial) > 1]:
         raise InstallError(f"the disk {twice[0]} is named twice")
     machine.check_for_boot(order.system_disk, SYSTEM_BYTES)
     kept = [area for serial in order.kept for area in _devices_on(machine, serial)]
-    new = [Area(0, machine.check(each)[0].size_bytes, "ext4", uuid=str(uuid.uuid4())) for each in order.data]
+    new = []
+    for approval in order.data:
+        disk, _areas = machine.check(approval)
+        new.append(Area(0, disk.size_bytes, "ext4", uuid=str(uuid.uuid4())))
     points = mount_points(len(kept) + len(new))
     first_boot = FirstBoot(secret, cluster.servers, cluster.ca, points[: len(kept)], points[len(kept) :])
-    root_uuid, efi_serial = str(uuid.uuid4()), secrets.token_bytes(4)
-    files = node_files(order, first_boot, root_uuid, efi_serial[::-1].hex("-", 2).upper(), [*kept, *new])
+    root_uuid = str(uuid.uuid4())
+    efi_serial = secrets.token_bytes(4)
+    efi_uuid = efi_serial[::-1].hex("-", 2).upper()  # as blkid writes the serial number of a FAT
+    files = node_files(order, first_boot, root_uuid, efi_uuid, [*kept, *new])
 
     with machine.overwrite(order.system_disk, progress) as target:
         writer = streaming.Writer(target, layouts.Raw(SYSTEM_BYTES, SYSTEM_BYTES).extents(), progress)
@@ -202,7 +222,9 @@ def install_node(order: InstallNode, machine: Machine, cluster: Cluster, secret:
 
 
 def _devices_on(machine: Machine, serial: str) -> list[Area]:
-    areas = [area for area in machine.find(serial)[1] if area.device not in ("", UNKNOWN_DEVICE)]
+    """Return the areas of a disk that hold a readable Ringstead device. Raises InstallError if there is none."""
+    _, all_areas = machine.find(serial)
+    areas = [area for area in all_areas if area.device not in ("", UNKNOWN_DEVICE)]
     if not areas:
         raise InstallError(f"the disk {serial} has no Ringstead device that can be kept; inspect the machine again")
     return areas
@@ -217,7 +239,7 @@ def _set_up(
     files: dict[str, str],
     folders: Sequence[str],
 ) -> None:
-    """Gives both file systems their UUIDs, grows the root file system, and adds the machine's files."""
+    """Give the written system's two file systems their UUIDs, grow the root, and add these files and folders to it."""
     with open(target.disk.name, "r+b", buffering=0) as file:
         os.pwrite(file.fileno(), efi_serial, efi.at + _FAT16_SERIAL_AT)
     place = ("--offset", str(root.at), "--sizelimit", str(root.size_bytes))

@@ -21,7 +21,9 @@ _MBR_AT: Final = 446
 _MBR_ENTRY: Final = struct.Struct("<4xB3xII")
 """Type, first sector, count of sectors."""
 _MBR_SECTORS_MAX: Final = 0xFFFFFFFF
-_PROTECTIVE, _MBR_EFI, _MBR_LINUX = 0xEE, 0xEF, 0x83
+_PROTECTIVE: Final = 0xEE
+_MBR_EFI: Final = 0xEF
+_MBR_LINUX: Final = 0x83
 _GPT_ENTRY: Final = struct.Struct("<16s16sQQ")
 """Type, GUID, first and last sector."""
 _GPT_EFI: Final = uuid.UUID("c12a7328-f81f-11d2-ba4b-00a0c93ec93b").bytes_le
@@ -40,6 +42,7 @@ class Partition:
 
     @property
     def at(self) -> int:
+        """Its offset on the disk, in bytes."""
         return self.start * SECTOR_BYTES
 
     @property
@@ -64,9 +67,11 @@ class Table:
             self._read_gpt_header()
 
     def _mbr(self) -> list[tuple[int, int, int]]:
+        """Return the type, first sector and count of sectors of each of the MBR's four entries."""
         return list(_MBR_ENTRY.iter_unpack(self._head[_MBR_AT:510]))
 
     def _read_gpt_header(self) -> None:
+        """Check the GPT's header and checksums. Note where its entries and its old backup are, and where partitions must end."""
         header = self._head[SECTOR_BYTES : 2 * SECTOR_BYTES]
         self._header_bytes, checksum, backup = struct.unpack_from("<12xII12xQ", header)
         first, self._entry_count, self._entry_bytes, entries_checksum = struct.unpack_from("<QIII", header, 72)
@@ -80,10 +85,12 @@ class Table:
             or zlib.crc32(self._head[self._entries]) != entries_checksum
         ):
             raise InstallError("the image's partition table (GPT) is damaged, or is not for sectors of 512 bytes")
-        self._end = self._sector_count - 1 - -(-self._entry_count * self._entry_bytes // SECTOR_BYTES)
+        entries_sectors = _divide_up(self._entry_count * self._entry_bytes, SECTOR_BYTES)
+        self._end = self._sector_count - 1 - entries_sectors  # the backup's entries and header follow
         self.old_backup_at = backup * SECTOR_BYTES
 
     def partitions(self) -> list[Partition]:
+        """List the partitions that the table has, in the order of their entries."""
         if not self._is_gpt:
             return [
                 Partition(number, start, start + count, kind == _MBR_EFI, bytes(self._head[440:444]))
@@ -99,6 +106,7 @@ class Table:
         ]
 
     def check_boots(self, firmware: str) -> None:
+        """Raise InstallError unless this firmware can boot the image: `uefi` needs an EFI partition, and `bios` boot code."""
         if firmware == "uefi" and not any(each.is_efi for each in self.partitions()):
             raise InstallError(
                 "the image has no EFI partition, and the machine boots by UEFI; switch it to BIOS, or use another image"
@@ -109,22 +117,30 @@ class Table:
             )
 
     def add(self, size_bytes: int, image_bytes: int) -> Partition:
-        """A partition for a config drive, as near the disk's end as it can be. So the image's last one can grow."""
+        """Add a partition for a config drive to the table, and return it.
+
+        It lies as near the disk's end as it can, so that the image's last partition can grow.
+        """
         taken = self.partitions()
-        free = set(range(1, (self._entry_count if self._is_gpt else 4) + 1)) - {each.number for each in taken}
+        entry_count = self._entry_count if self._is_gpt else 4
+        free = set(range(1, entry_count + 1)) - {each.number for each in taken}
         if not free:
             raise InstallError("the image's partition table has no free entry for the config drive; use another image")
-        image_end = max((-(-image_bytes // SECTOR_BYTES), *(each.end for each in taken if each.at < image_bytes)))
-        end = min((self._end, *(each.start for each in taken if each.at >= image_bytes))) // _ALIGNMENT * _ALIGNMENT
-        start = end - max(1, -(-size_bytes // MIB)) * _ALIGNMENT
+        ends_in_image = [each.end for each in taken if each.at < image_bytes]
+        image_end = max([_divide_up(image_bytes, SECTOR_BYTES), *ends_in_image])
+        starts_behind = [each.start for each in taken if each.at >= image_bytes]
+        end = min([self._end, *starts_behind]) // _ALIGNMENT * _ALIGNMENT
+        size_mib = max(1, _divide_up(size_bytes, MIB))
+        start = end - size_mib * _ALIGNMENT
         if start < image_end:
             raise InstallError(
                 f"the disk is too small: it has no room for the config drive after the image of {size_text(image_bytes)}"
             )
         added = Partition(min(free), start, end, False, uuid.uuid4().bytes_le)
         if self._is_gpt:
-            self._head[self._place(added) : self._place(added) + self._entry_bytes] = bytes(self._entry_bytes)
-            _GPT_ENTRY.pack_into(self._head, self._place(added), _GPT_LINUX, added.id, start, end - 1)
+            entry_at = self._place(added)
+            self._head[entry_at : entry_at + self._entry_bytes] = bytes(self._entry_bytes)
+            _GPT_ENTRY.pack_into(self._head, entry_at, _GPT_LINUX, added.id, start, end - 1)
         else:
             use_lba = b"\xfe\xff\xff"
             entry = (0, use_lba, _MBR_LINUX, use_lba, start, end - start)
@@ -132,7 +148,7 @@ class Table:
         return added
 
     def make_unique(self) -> None:
-        """Gives a GPT and its partitions new GUIDs, and lets the last partition fill the disk."""
+        """Give a GPT and its partitions new GUIDs, and let the last partition fill the disk."""
         self._head[SECTOR_BYTES + 56 : SECTOR_BYTES + 72] = uuid.uuid4().bytes_le
         *others, last = self.partitions()
         for each in (*others, replace(last, end=self._end // _ALIGNMENT * _ALIGNMENT)):
@@ -140,11 +156,16 @@ class Table:
             struct.pack_into("<16sQQ", self._head, self._place(each) + 16, *entry)
 
     def _place(self, partition: Partition) -> int:
+        """Return the offset of a partition's GPT entry, in bytes from the start of the disk."""
         return int(self._entries.start + (partition.number - 1) * self._entry_bytes)
 
     def sectors(self) -> list[tuple[int, bytes]]:
-        """Offsets and contents, in the order of writing. The boot sector is last."""
-        head, backup = self._head.copy(), []
+        """Return the offsets and bytes that put this table on the disk, in the order of writing.
+
+        A GPT's backup comes first, and the boot sector last.
+        """
+        head = self._head.copy()
+        backup = []
         if self._is_gpt:
             last = self._sector_count - 1
             if [kind for kind, _, _ in self._mbr()] == [_PROTECTIVE, 0, 0, 0]:
@@ -155,6 +176,7 @@ class Table:
         return [*backup, (SECTOR_BYTES, bytes(head[SECTOR_BYTES:])), (0, bytes(head[:SECTOR_BYTES]))]
 
     def _gpt_header(self, own: int, other: int, entries: int) -> bytes:
+        """Make a GPT header with fresh checksums, from the sectors of itself, of the other header, and of its entries."""
         header = self._head[SECTOR_BYTES : 2 * SECTOR_BYTES]
         struct.pack_into("<IIQQ", header, 16, 0, 0, own, other)
         struct.pack_into("<Q", header, 48, self._end - 1)
@@ -162,3 +184,8 @@ class Table:
         struct.pack_into("<I", header, 88, zlib.crc32(self._head[self._entries]))
         struct.pack_into("<I", header, 16, zlib.crc32(header[: self._header_bytes]))
         return bytes(header)
+
+
+def _divide_up(size: int, unit: int) -> int:
+    """Return how many units it takes to hold `size`."""
+    return -(-size // unit)

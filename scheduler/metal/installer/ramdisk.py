@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from ringstead_common.control_characters import remove_unprintable
 from scheduler.formats import installer_protocol as protocol
 from scheduler.formats.installer_protocol import Caller, Disk, Inventory, Leave, Order, Reply
 from scheduler.metal.installer import hardware, network, orders
@@ -21,10 +22,15 @@ from scheduler.metal.installer.work import InstallError, Progress, log, read_tex
 
 
 class Installer:
-    """`facts` is the inventory without its disks. `leave` is set once the cluster knows that the ramdisk ends."""
+    """The ramdisk's side of the calls: it reports the inventory, and carries out the orders.
+
+    `facts` is the inventory without its disks. `leave` is set once the cluster knows that the ramdisk ends.
+    """
 
     def __init__(self, cluster: Cluster, machine: Machine, facts: Inventory, secret: str) -> None:
-        self._cluster, self._machine, self._secret = cluster, machine, secret
+        self._cluster = cluster
+        self._machine = machine
+        self._secret = secret
         self.session = Session(cluster, secret, self._carry_out)
         self.facts = facts
         self.leave: Leave | None = None
@@ -33,23 +39,30 @@ class Installer:
         self._disks: tuple[Disk, ...] = ()
 
     def call(self) -> Reply | None:
+        """Call the cluster once with the inventory, and return its reply; None if no server answers.
+
+        The disks are inspected again first if others are attached now.
+        """
         if not self.session.is_working and self._machine.list_disks() != self._attached:
             self._inspect()
         report = self.session.report
         reply = self.session.call(Caller.RAMDISK, report, replace(self.facts, disks=self._disks))
-        if reply is not None and report.is_ended and self._leaving is not None and report.order_id == self._leaving.id:
-            self.leave = self._leaving.leave
+        leaving = self._leaving
+        has_reported_end = reply is not None and report.is_ended
+        if has_reported_end and leaving is not None and report.order_id == leaving.id:
+            self.leave = leaving.leave
         return reply
 
     def _inspect(self) -> None:
+        """Read anew what is on each disk, for the inventory and the log."""
         self._attached = self._machine.list_disks()
         self._disks = self._machine.inspect()
         for disk in self._disks:
-            log.info(
-                "disk %s (%s): %s", disk.name, disk.serial or "no serial number", ", ".join(disk.contents) or "empty"
-            )
+            contents = ", ".join(disk.contents) or "empty"
+            log.info("disk %s (%s): %s", disk.name, disk.serial or "no serial number", contents)
 
     def _carry_out(self, order: Order, progress: Progress) -> None:
+        """Do what an order says, and inspect the disks again afterwards. An order to leave is only noted."""
         if order.leave is not None:
             self._leaving = order
             return
@@ -79,14 +92,17 @@ class Screens(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         for line in record.getMessage().splitlines():
-            text = f"[key {self._key}] {''.join(filter(str.isprintable, line))}\n"
+            text = f"[key {self._key}] {remove_unprintable(line)}\n"
             for descriptor in self._descriptors:
                 with suppress(OSError):  # nobody may be reading a serial line
                     os.write(descriptor, text.encode())
 
 
 def _with_nics(facts: Inventory, cluster: Cluster) -> Inventory:
-    """The calling NIC is the one with the address that the kernel would use for a server."""
+    """Return the inventory with the present NICs, and with the MAC and DNS servers of the one that calls.
+
+    That is the NIC with the address that the kernel would use for a server.
+    """
     own = cluster.own_address()
     nics = network.read_nics(own)
     calling = next((nic for nic in nics if nic.address.startswith(f"{own}/")), None)
@@ -96,8 +112,11 @@ def _with_nics(facts: Inventory, cluster: Cluster) -> Inventory:
 
 
 def read_options(command_line: str) -> tuple[Cluster, network.Network]:
-    """Raises ValueError."""
-    options = {name: value for name, _, value in (word.partition("=") for word in command_line.split())}
+    """Read the cluster's servers and CA, and the network's settings, from the kernel's command line. Raises ValueError."""
+    options = {}
+    for word in command_line.split():
+        name, _, value = word.partition("=")
+        options[name] = value
     if not options.get("ringstead.servers") or not options.get("ringstead.ca"):
         raise ValueError("it names no cluster; get the ISO from `ringstead machine image`")
     cluster = Cluster(options["ringstead.servers"].split(","), options["ringstead.ca"])
@@ -105,7 +124,9 @@ def read_options(command_line: str) -> tuple[Cluster, network.Network]:
 
 
 def serve(cluster: Cluster, links: network.Network, secret: str) -> Leave:
-    facts, drivers = hardware.describe(), hardware.Drivers()
+    """Find the hardware, then call the cluster and carry out its orders, until it says to leave. Returns that order."""
+    facts = hardware.describe()
+    drivers = hardware.Drivers()
     installer = Installer(cluster, Machine(hardware.list_disks, facts.firmware), facts, secret)
     log.addHandler(installer.session.log)
     log.info("Ringstead installer on %s, %s. It writes to no disk without an order.", facts.product, facts.firmware)
@@ -117,15 +138,12 @@ def serve(cluster: Cluster, links: network.Network, secret: str) -> Leave:
     while installer.leave is None:
         drivers.load()
         if not installer.session.is_working:
-            known, installer.facts = installer.facts.nics, _with_nics(facts, cluster)
+            known = installer.facts.nics
+            installer.facts = _with_nics(facts, cluster)
             for nic in installer.facts.nics:
                 if nic not in known:
-                    log.info(
-                        "NIC %s (%s): %s",
-                        nic.name,
-                        nic.mac,
-                        nic.address or ("no address yet" if nic.has_link else "no link"),
-                    )
+                    link = "no address yet" if nic.has_link else "no link"
+                    log.info("NIC %s (%s): %s", nic.name, nic.mac, nic.address or link)
         if not installer.facts.boot_mac or installer.call() is None:
             links.connect()
         if installer.leave is None:
@@ -134,6 +152,7 @@ def serve(cluster: Cluster, links: network.Network, secret: str) -> Leave:
 
 
 def main() -> None:
+    """Run the installer under a new secret, and restart the machine or switch it off when the cluster says so."""
     secret = secrets.token_hex(32)
     log.setLevel(logging.INFO)
     log.addHandler(Screens(protocol.key_of(secret)))

@@ -32,30 +32,38 @@ class Writer:
 
     def __init__(self, drive: Drive, extents: Iterator[Extent], progress: Progress) -> None:
         self.head = bytearray(HEAD_BYTES)
-        self._drive, self._extents, self._progress = drive, extents, progress
+        self._drive = drive
+        self._extents = extents
+        self._progress = progress
         self._extent = next(extents, None)
         self._file_at = 0
         self._zeros_at = self._zeros_end = 0
 
     def feed(self, view: memoryview) -> None:
-        """`view` is the start of a Buffer."""
-        start, end = self._file_at, self._file_at + len(view)
+        """Take the file's next bytes, and write those that belong to an extent. `view` is the start of a Buffer."""
+        start = self._file_at
+        end = start + len(view)
         self._file_at = end
         while (extent := self._extent) is not None and extent.file_at < end:
             skipped = max(0, start - extent.file_at)
             extent_end = extent.file_at + extent.size_bytes
-            self._place(extent.disk_at + skipped, view[extent.file_at + skipped - start : extent_end - start])
+            piece = view[extent.file_at + skipped - start : extent_end - start]
+            self._place(extent.disk_at + skipped, piece)
             if extent_end > end:
                 break
             self._extent = next(self._extents, None)
 
     def _place(self, at: int, view: memoryview) -> None:
-        if (kept := min(HEAD_BYTES - at, len(view))) > 0:
+        """Put bytes at an offset of the disk. Those of its head are kept back, and long runs of zeros go to `zero`."""
+        kept = min(HEAD_BYTES - at, len(view))
+        if kept > 0:
             self.head[at : at + kept] = view[:kept]
-            at, view = at + kept, view[kept:]
+            at += kept
+            view = view[kept:]
         data_from = 0
         for start in range(0, len(view), _GRAIN_BYTES):
-            if ZEROS.startswith(grain := view[start : start + _GRAIN_BYTES]):
+            grain = view[start : start + _GRAIN_BYTES]
+            if ZEROS.startswith(grain):
                 if data_from < start:
                     self._drive.write(at + data_from, view[data_from:start])
                 self.zero(at + start, len(grain))
@@ -64,27 +72,31 @@ class Writer:
             self._drive.write(at + data_from, view[data_from:])
 
     def zero(self, at: int, size_bytes: int) -> None:
-        """Neighbouring ranges are joined, until `flush`."""
+        """Note that a range of the disk is to be zeroed. Neighbouring ranges are joined, and `flush` zeroes the last."""
         if at != self._zeros_end or self._zeros_end - self._zeros_at >= ZERO_STEP_BYTES:
             self.flush()
             self._zeros_at = at
         self._zeros_end = at + size_bytes
 
     def flush(self) -> None:
+        """Zero the range that `zero` has gathered. This does not sync the disk."""
         for at in range(self._zeros_at, self._zeros_end, ZERO_STEP_BYTES):
             self._progress.advance(0)
             self._drive.zero(at, min(ZERO_STEP_BYTES, self._zeros_end - at))
         self._zeros_at = self._zeros_end
 
     def feed_padded(self, buffer: memoryview, count: int) -> None:
-        """Like `feed`, and fills the last sector up with zeros."""
+        """Feed the first `count` bytes of a Buffer, with their last sector filled up with zeros."""
         padding = -count % SECTOR_BYTES
         buffer[count : count + padding] = bytes(padding)
         self.feed(buffer[: count + padding])
 
 
 def _pump(fill: Callable[[memoryview], int], *consumers: Callable[[memoryview, int], object]) -> None:
-    """Gives each filled buffer and its count of bytes to all consumers. Each has a thread of its own."""
+    """Call `fill` on one buffer after another until it returns 0, and give each with its count of bytes to all consumers.
+
+    Each consumer has a thread of its own.
+    """
     busy: deque[tuple[Buffer, list[Future[object]]]] = deque((Buffer(), []) for _ in range(_BUFFER_COUNT))
     with ExitStack() as stack:
         threads = [ThreadPoolExecutor(1) for _ in consumers]
@@ -95,7 +107,8 @@ def _pump(fill: Callable[[memoryview], int], *consumers: Callable[[memoryview, i
             buffer, futures = busy.popleft()
             for future in futures:
                 future.result()
-            if not is_ended and (count := fill(buffer.view)):
+            count = 0 if is_ended else fill(buffer.view)
+            if count:
                 jobs = zip(threads, consumers, strict=True)
                 busy.append((buffer, [thread.submit(consumer, buffer.view, count) for thread, consumer in jobs]))
             else:
@@ -105,7 +118,7 @@ def _pump(fill: Callable[[memoryview], int], *consumers: Callable[[memoryview, i
 def download(
     cluster: Cluster, file: Download, progress: Progress, consume: Callable[[memoryview, int], object]
 ) -> None:
-    """Raises InstallError if the MD5 differs at the end."""
+    """Download a file, and give each buffer and its count of bytes to `consume`. Raises InstallError if the MD5 differs."""
     md5 = hashlib.md5(usedforsecurity=False)
 
     def count_in(buffer: memoryview, count: int) -> None:
@@ -119,9 +132,13 @@ def download(
 
 
 def download_compressed(cluster: Cluster, file: Download, progress: Progress, writer: Writer) -> None:
-    """For a raw image in Zstandard, which Python lacks before 3.14."""
+    """Download a raw image in Zstandard, and feed it to the writer unpacked.
+
+    The program zstd unpacks it, because Python has no Zstandard before 3.14.
+    """
     zstd = Popen(("zstd", "-dc", "--no-check"), stdin=PIPE, stdout=PIPE, stderr=DEVNULL, pipesize=MIB)
-    source, output = zstd.stdin, cast(BufferedReader, zstd.stdout)
+    source = zstd.stdin
+    output = cast(BufferedReader, zstd.stdout)
     assert source is not None
 
     def feed() -> None:

@@ -23,8 +23,21 @@ _MAC_NODE: Final = b"\x03\x0b\x25\x00"
 """The part of a device path that names a NIC."""
 
 
+def _device_path(partition: Partition) -> bytes:
+    """Return the UEFI device path of the fallback loader on this partition."""
+    scheme = 2 if len(partition.id) == 16 else 1  # GPT, or MBR
+    place = (partition.number, partition.start, partition.end - partition.start, partition.id, scheme, scheme)
+    drive_node = struct.pack("<BBHIQQ16sBB", 4, 1, 42, *place)
+    file_node = struct.pack("<BBH", 4, 4, 4 + len(_LOADER)) + _LOADER
+    end_node = b"\x7f\xff\x04\x00"
+    return drive_node + file_node + end_node
+
+
 def add_entry(folder: Path, partition: Partition) -> None:
-    """Replaces our earlier entry. A firmware that refuses is only logged: it may find the disk by itself."""
+    """Add a UEFI boot entry for this EFI partition, in place of our earlier one. `folder` has the firmware's variables.
+
+    A firmware that refuses is only logged: it may find the disk by itself.
+    """
 
     def read(name: str) -> bytes:
         with suppress(FileNotFoundError):
@@ -34,18 +47,17 @@ def add_entry(folder: Path, partition: Partition) -> None:
     def write(name: str, value: bytes) -> None:
         (folder / f"{name}-{_GLOBAL}").write_bytes(_KEPT_FOR_BOOT_AND_RUNTIME + value)
 
-    scheme = 2 if len(partition.id) == 16 else 1
-    place = (partition.number, partition.start, partition.end - partition.start, partition.id, scheme, scheme)
-    path = struct.pack("<BBHIQQ16sBB", 4, 1, 42, *place) + struct.pack("<BBH", 4, 4, 4 + len(_LOADER)) + _LOADER
-    path += b"\x7f\xff\x04\x00"
+    path = _device_path(partition)
     try:
         names = [file.name[:8] for file in folder.glob(f"Boot{'[0-9A-F]' * 4}-{_GLOBAL}")]
         entries = {int(name[4:], 16): read(name) for name in names}
         ours = [number for number, entry in entries.items() if entry[6:].startswith(_NAME)]
-        number = min(ours or set(range(len(entries) + 1)) - set(entries))
+        unused = set(range(len(entries) + 1)) - set(entries)
+        number = min(ours or unused)
         write(f"Boot{number:04X}", struct.pack("<IH", 1, len(path)) + _NAME + path)
         order = [each for (each,) in struct.iter_unpack("<H", read("BootOrder")) if each != number]
-        order.insert(1 if order and _MAC_NODE in entries.get(order[0], b"") else 0, number)
+        boots_network_first = bool(order) and _MAC_NODE in entries.get(order[0], b"")
+        order.insert(1 if boots_network_first else 0, number)
         write("BootOrder", struct.pack(f"<{len(order)}H", *order))
     except (OSError, struct.error) as error:
         log.info("the firmware takes no boot entry: %s", error)

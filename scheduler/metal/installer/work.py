@@ -29,11 +29,13 @@ class Progress:
         self.has_opened_disk = False
 
     def begin(self, step: str, total_bytes: int = 0) -> None:
+        """Log and report the start of a new step. Raises InstallError if the order was withdrawn."""
         self.advance(0)
         log.info("%s", step)
         self.report = Report(self.report.order_id, step, 0, total_bytes)
 
     def advance(self, done_bytes: int) -> None:
+        """Add to the bytes that this step has done. Raises InstallError if the order was withdrawn; 0 only checks that."""
         if self.withdrawn.is_set():
             raise InstallError("the order was withdrawn")
         if done_bytes:
@@ -41,7 +43,10 @@ class Progress:
 
 
 def run(*command: str | Path, given: str = "", accept: tuple[int, ...] = ()) -> str:
-    """Returns the program's output. Raises InstallError with its last line, unless its exit code is 0 or accepted."""
+    """Run a program with `given` as its input, and return its output.
+
+    Raises InstallError with its last line, unless its exit code is 0 or in `accept`.
+    """
     done = subprocess.run(command, input=given, capture_output=True, encoding="utf-8", errors="replace", check=False)
     if done.returncode == -signal.SIGILL:
         raise InstallError(f"the processor lacks an instruction that {command[0]} needs; a node needs x86-64-v2")
@@ -52,7 +57,7 @@ def run(*command: str | Path, given: str = "", accept: tuple[int, ...] = ()) -> 
 
 
 def read_text(path: Path) -> str:
-    """A value in /sys or /proc; empty if the kernel has none."""
+    """Read a value in /sys or /proc, without the blanks around it; empty if the kernel has none."""
     try:
         return path.read_text(errors="replace").strip("\0 \t\n")
     except OSError:
