@@ -129,7 +129,8 @@ class Form:
     def listed(self, call: Call, documents: list[Json], *filters: str) -> Json:
         """Sort the documents as the query asks, and return one page of them as a list's body.
 
-        `filters` are further parameters of the query, which the caller has applied. As in Ironic, every full page has a `next`.
+        `filters` are further parameters of the query, which the caller has applied. As in Ironic, every full page has a
+        `next`.
         """
         query = call.query.only(*_LISTING, *filters)
         is_detailed = call.request.url.path.endswith("/detail") or query.flag("detail", False)

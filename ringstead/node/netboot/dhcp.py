@@ -100,7 +100,7 @@ def obstacle(dhcp: Dhcp, own: IPv4Interface) -> str:
 def settings(dhcp: Dhcp, own: IPv4Interface, share: Share | None, script_url: str, folder: Path) -> str:
     """Return the text of dnsmasq's configuration file.
 
-    Without a share of the range, dnsmasq is a proxy beside another DHCP server. `folder` has `tftp/`, `leases` and `reserved`.
+    Without a share, dnsmasq is a proxy beside another DHCP server. `folder` has `tftp/`, `leases` and `reserved`.
     """
     lines = [
         "port=0",

@@ -114,7 +114,8 @@ def _send(agent: socket.socket, **message: object) -> None:
 def _serve(agent: socket.socket, folder: Path) -> None:
     """Run dnsmasq as the agent's first message says. Pass on its log and leases, and the agent's reservations.
 
-    It ends with EOFError when either of them ends. The agent sends nothing after `Start` until dnsmasq has said that it runs.
+    It ends with EOFError when either of them ends. The agent sends nothing after `Start` until dnsmasq has said that it
+    runs.
     """
     orders = _Lines(agent.fileno())
     first: list[bytes] = []

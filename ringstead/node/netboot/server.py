@@ -79,7 +79,7 @@ class BootServer:
         self.served = Served()
 
     async def plain(self, request: Request) -> Response:
-        """Answer a request at the public port: an iPXE script, the kernel, the initrd, or the ISO with this cluster's options."""
+        """Answer a request at the public port: an iPXE script, the kernel, the initrd, or the ISO for this cluster."""
         if request.method not in ("GET", "HEAD"):
             return Refusal(405, "use GET", [(b"Allow", b"GET, HEAD")])
         if request.path == b"/boot.ipxe":
@@ -94,7 +94,7 @@ class BootServer:
         return await self._send(request, build.object_name(name), patch)
 
     async def secure(self, request: Request) -> Response:
-        """Answer a request at the TLS port: an installer's call, or the download of an object whose path has a valid ticket."""
+        """Answer a request at the TLS port: an installer's call, or a download whose path has a valid ticket."""
         if (request.method, request.path) == ("POST", b"/call"):
             return await self._call(request)
         name = unquote(request.path.rpartition(b"/")[2].decode("latin-1"))

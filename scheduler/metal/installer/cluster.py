@@ -134,7 +134,7 @@ class Reader:
         return bytes(buffer[:count])
 
     def readinto(self, view: memoryview) -> int:
-        """Fill the view with the download's next bytes, unless it ends first, and return their count. Raises InstallError."""
+        """Fill the view with the download's next bytes, unless it ends first. Returns their count; raises InstallError."""
         view = view[: max(0, self._download.size_bytes - self._at)]
         filled = failure_count = refusal_count = 0
         deadline = time.monotonic() + _STALLED_S_MAX

@@ -71,7 +71,7 @@ class Table:
         return list(_MBR_ENTRY.iter_unpack(self._head[_MBR_AT:510]))
 
     def _read_gpt_header(self) -> None:
-        """Check the GPT's header and checksums. Note where its entries and its old backup are, and where partitions must end."""
+        """Check the GPT's header and checksums. Note where its entries and old backup are, and where partitions end."""
         header = self._head[SECTOR_BYTES : 2 * SECTOR_BYTES]
         self._header_bytes, checksum, backup = struct.unpack_from("<12xII12xQ", header)
         first, self._entry_count, self._entry_bytes, entries_checksum = struct.unpack_from("<QIII", header, 72)
@@ -106,7 +106,7 @@ class Table:
         ]
 
     def check_boots(self, firmware: str) -> None:
-        """Raise InstallError unless this firmware can boot the image: `uefi` needs an EFI partition, and `bios` boot code."""
+        """Raise InstallError unless this firmware can boot the image: `uefi` needs an EFI partition, `bios` boot code."""
         if firmware == "uefi" and not any(each.is_efi for each in self.partitions()):
             raise InstallError(
                 "the image has no EFI partition, and the machine boots by UEFI; switch it to BIOS, or use another image"
