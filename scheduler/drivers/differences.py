@@ -86,5 +86,6 @@ class Tally(Generic[T, K]):
         for sign, changed in ((-1, gone), (1, come)):
             for key, amount in chain.from_iterable(map(self._shares, changed)):
                 sums[key] = sums.get(key, 0) + sign * amount
-        self._items, self._sums = items, Counter({key: amount for key, amount in sums.items() if amount})
+        self._items = items
+        self._sums = Counter({key: amount for key, amount in sums.items() if amount})
         return self._sums.copy()

@@ -144,7 +144,8 @@ class NbdClient:
                         raise Refused(f"{self._where} sent the wrong reply to the request for byte {offset}")
                     if magic == _REPLY_MAGIC:
                         self._check(word, command, offset)
-                        return [(_DATA, offset.to_bytes(8, "big") + await self._receive(length * (command == _READ)))]
+                        data = await self._receive(length if command == _READ else 0)
+                        return [(_DATA, offset.to_bytes(8, "big") + data)]
                     body = await self._receive(int.from_bytes(await self._receive(4), "big"))
                     if word & _ERROR:
                         self._check(int.from_bytes(body[:4], "big") or errno.EIO, command, offset)

@@ -118,7 +118,7 @@ async def _attach_and_detach(scratch: Scratch, *, plugged: bool) -> None:
     volume = scratch.id("volume")
     attached = await scratch.pool.attach_disk(scratch.server, volume)
     await scratch.pool.detach_disk(scratch.server, volume)
-    expect(attached.plugged is plugged, f"the volume was {'not ' * plugged}plugged in")
+    expect(attached.plugged is plugged, "the volume was not plugged in" if plugged else "the volume was plugged in")
     expect(volume not in await _disk_ids(scratch), "the volume is still in the server")
 
 
@@ -204,7 +204,8 @@ async def _move_with_disks(scratch: Scratch, *, live: bool) -> str:
     disks = dict.fromkeys(await _disk_ids(scratch), target.sr.uuid)
     ticket = await pool.prepare_receive(target.host.uuid)
     await pool.migrate(scratch.server, Migration(target.host.uuid, disks, ticket=ticket), scratch.progress)
-    scratch.place, scratch.other = target, scratch.place
+    scratch.other = scratch.place
+    scratch.place = target
     now = {disk.disk_id: disk.sr for disk in (await pool.inventory(fresh=True)).disks}
     expect(disks.items() <= now.items(), f"the server's disk is not on SR {target.sr.name}")
     return f"to {target}"

@@ -50,7 +50,8 @@ class Reader:
     def read(self, bytes_max: int) -> memoryview:
         """What is at hand; empty at the end."""
         held = self._held or memoryview(next(self._chunks, b""))
-        piece, self._held = held[:bytes_max], held[bytes_max:]
+        piece = held[:bytes_max]
+        self._held = held[bytes_max:]
         self.position += len(piece)
         return piece
 

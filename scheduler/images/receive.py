@@ -88,7 +88,8 @@ class _Connections:
     """
 
     def __init__(self) -> None:
-        self._lock, self._is_closed = threading.Lock(), False
+        self._lock = threading.Lock()
+        self._is_closed = False
         self._open: list[socket.socket] = []
 
     def add(self, made: socket.socket) -> None:

@@ -92,7 +92,8 @@ class Inventories:
             last = PoolInventory(POOL_UUID, self._name, version, (), (), _networks(view), (), (), traits=view.traits())
         if task_marks != last.task_marks or not all(map(is_, tuples, (last.hosts, last.srs, last.disks, last.vms))):
             last = replace(last, hosts=tuples[0], srs=tuples[1], disks=tuples[2], vms=tuples[3], task_marks=task_marks)
-        self._view, self._last = view, last
+        self._view = view
+        self._last = last
         return last
 
     def _note_hosts(self, view: View, hosts: Sequence[str]) -> None:

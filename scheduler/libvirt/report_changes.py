@@ -180,7 +180,8 @@ class Reporter:
         self._shared.update(
             (disk.disk_id, disk) for disk in (come if share == self._share else listed) if share.has(disk)
         )
-        self._listed, self._share = listed, share
+        self._listed = listed
+        self._share = share
         for disk_id in sorted({disk.disk_id for disk in gone} - {disk.disk_id for disk in come}):
             self._list.remove(disk_id)
         for now in come:

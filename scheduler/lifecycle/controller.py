@@ -245,7 +245,9 @@ class Controller:
             await self.unlink(record.id)
             self.link(record, hypervisor)
         link = links[record.id]
-        link.record, link.login_stamp, link.known = record, stamp, known
+        link.record = record
+        link.login_stamp = stamp
+        link.known = known
 
     def link(self, record: PoolRecord, hypervisor: Hypervisor) -> None:
         """Follow a pool from now on."""

@@ -104,9 +104,11 @@ class Inventory:
         twin = Inventory(self.hosts, self.srs, seed=self.seed)
         for name in ("memory_limit", "memory_free", "vcpus_limit", "vcpus_free", "room", "sr_limit", "sr_free"):
             getattr(twin, name)[:] = getattr(self, name)
-        twin.host_generations, twin.sr_generations = list(self.host_generations), list(self.sr_generations)
+        twin.host_generations = list(self.host_generations)
+        twin.sr_generations = list(self.sr_generations)
         twin.failures = dict(self.failures)
-        twin._closed_hosts, twin._closed_srs = set(self._closed_hosts), set(self._closed_srs)
+        twin._closed_hosts = set(self._closed_hosts)
+        twin._closed_srs = set(self._closed_srs)
         twin.members = self.members.copy()
         twin.copies = dict(self.copies)
         return twin

@@ -187,7 +187,8 @@ def no_valid_host(inventory: Inventory, request: ServerRequest) -> NoValidHost:
         kinds |= {sentence(inventory, request, index, reasons.SR_SPACE)[0] for index in indexes[:_HOSTS_EXAMINED_MAX]}
         why = _ring_obstacle(inventory, request)
     flavor = request.flavor
-    size = f"{flavor.memory_mib} MiB with overhead, {flavor.vcpus} vCPU{'s' * (flavor.vcpus != 1)}"
+    vcpus = "1 vCPU" if flavor.vcpus == 1 else f"{flavor.vcpus} vCPUs"
+    size = f"{flavor.memory_mib} MiB with overhead, {vcpus}"
     where = f" in zone {zone_label(zone_name(request.zone))}" if request.zone is not None else ""
     name = request.name or request.server_id
     return NoValidHost(f"no host{where} can take server {name} ({size}): {why or reasons.advice(kinds)}", counts)

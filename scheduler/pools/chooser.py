@@ -89,7 +89,8 @@ class RingChooser:
             if stale or not self._update(hosts, srs):
                 inventory = Inventory(hosts, srs, seed=self._ring_seed)
                 inventory.load(self._claims.all(), *self._claims.usage())
-                self._booking.inventory, self._loaded_at = inventory, self._monotonic()
+                self._booking.inventory = inventory
+                self._loaded_at = self._monotonic()
             self._weigh_failures()
 
     def _update(self, hosts: list[Host], srs: list[Sr]) -> bool:

@@ -166,7 +166,8 @@ class Pools:
         link.problem = ""
         link.heard_s |= dict.fromkeys((host.uuid for host in inventory.hosts if host.live), time.time())
         if link.inventory is None or order > link.read_order:
-            link.inventory, link.read_order = inventory, order
+            link.inventory = inventory
+            link.read_order = order
         return link.inventory
 
     def seen(self, pool_id: str) -> PoolInventory:

@@ -137,7 +137,8 @@ def _notes(settings: _Settings, sizes: Mapping[str, int]) -> Iterator[str]:
             others.append(key)
         else:
             others += [f"{key} {name}" for name in found if re.fullmatch(r"link_down|trunks|rate|mtu|serial|ro", name)]
-            others += [f"{key} limits"] * any(name.startswith(("iops", "mbps")) for name in found)
+            if any(name.startswith(("iops", "mbps")) for name in found):
+                others.append(f"{key} limits")
     for key in sizes:
         if not _DRIVE.fullmatch(key) and key not in (UEFI_VARIABLES, TPM_STATE):
             yield f"{printable(key)}: it is no disk"

@@ -185,7 +185,8 @@ class Database:
         # The version is taken before the read, so a result is never older than the version that it is kept under.
         version = self._reader.version() if self._reader else None
         if version is None or version != self._results_version or len(self._results) >= RESULTS_MAX:
-            self._results, self._results_version = {}, version
+            self._results = {}
+            self._results_version = version
         results = self._results
 
         def read_once() -> T:

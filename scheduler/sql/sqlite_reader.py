@@ -85,7 +85,9 @@ class SqliteReader:
         return self._driver
 
     def _close(self, _engine: Engine) -> None:
-        opened, self._connection, self._driver = (self._connection, self._driver), None, None
+        opened = (self._connection, self._driver)
+        self._connection = None
+        self._driver = None
         for each in opened:
             if each is not None:
                 each.close()

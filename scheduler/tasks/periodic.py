@@ -65,11 +65,13 @@ class _PeriodicJob:
     def succeed(self, now_s: float) -> None:
         if self.error:
             log.info("a periodic job works again", job=self.name)
-        self.succeeded_s, self.error = now_s, ""
+        self.succeeded_s = now_s
+        self.error = ""
 
     def fail(self, error: Exception, now_s: float) -> None:
         cause = _cause(error)
-        self.is_defect, text = not isinstance(cause, _EXPECTED), describe(cause)
+        text = describe(cause)
+        self.is_defect = not isinstance(cause, _EXPECTED)
         if text != self.error and self.is_defect:
             log.exception("a periodic job failed unexpectedly", job=self.name)
         elif text != self.error:
@@ -146,7 +148,8 @@ async def _run_round(
         job.succeed(trio.current_time())
     except Exception as error:
         job.fail(error, trio.current_time())
-    job.began_s, job.duration_s = None, trio.current_time() - began_s
+    job.began_s = None
+    job.duration_s = trio.current_time() - began_s
     return pause_s
 
 

@@ -123,7 +123,8 @@ class TaskGuard:
         needed = await run(lambda connection: self._commit(connection, marks))
         for pool, earlier in present.items():
             await pool.write(str(mark), [str(each) for each in sorted(earlier - needed)])
-        self._pools, self._mark = list(present), mark
+        self._pools = list(present)
+        self._mark = mark
 
     async def after_task(self) -> None:
         """Leave the end mark, which a database from the middle of the last stage does not know."""

@@ -18,7 +18,8 @@ class MemoryNetworking:
     """The `Networking` of a MemoryPool. Each change has the steps begin and answer."""
 
     def __init__(self, pool: MemoryPool, step: Step) -> None:
-        self._pool, self._step = pool, step
+        self._pool = pool
+        self._step = step
         self.updating = trio.Lock()
 
     def guests(self) -> Mapping[str, GuestFacts]:

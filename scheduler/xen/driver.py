@@ -180,7 +180,8 @@ class XenPool:
             found = {
                 ref: value for ref, value in found.items() if after[ref] == promised[ref] or ref not in self._usable
             }
-        self._usable, self._free_at = self._usable | found, trio.current_time()
+        self._usable = self._usable | found
+        self._free_at = trio.current_time()
         self._free_of = changes if found.keys() >= cache.table("host").keys() else -1
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:

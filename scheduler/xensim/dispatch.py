@@ -44,7 +44,9 @@ class Operation:
         self.notify: Callable[[], None] | None = None
 
     def finish(self, result: Any, failure: Failure | None) -> None:
-        self.done, self.result, self.failure = True, result, failure
+        self.done = True
+        self.result = result
+        self.failure = failure
         if self.notify is not None:
             self.notify()
 

@@ -131,7 +131,8 @@ class Libvirt:
             if self._pool is not None:
                 self._changed()
                 await closed.wait()
-                self._pool, self._problem = None, "the connection was closed"
+                self._pool = None
+                self._problem = "the connection was closed"
                 self._changed()
             await trio.sleep(RECONNECT_S)
 

@@ -90,7 +90,9 @@ class Runs:
 
     def __init__(self, vms: Vms, boot: str, changed: Callable[[], None]) -> None:
         """Read the runs from their files."""
-        self._vms, self._boot, self._changed = vms, boot, changed
+        self._vms = vms
+        self._boot = boot
+        self._changed = changed
         self._runs: dict[str, Run] = {}
         """By the VM's uuid."""
         self._noted = trio.Event()
@@ -142,7 +144,8 @@ class Runs:
     async def keep(self) -> None:
         """Write the files, and change the host's report when a delay is over. Runs until cancelled."""
         while True:
-            self._noted, waiting = trio.Event(), self._backing_off()
+            self._noted = trio.Event()
+            waiting = self._backing_off()
             vms = [vm for vm in self._vms if vm.uuid in self._runs]
             self._runs = {vm.uuid: self._runs[vm.uuid] for vm in vms}
             before, self._stored = self._stored, dict(self._runs)

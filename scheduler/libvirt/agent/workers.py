@@ -33,7 +33,8 @@ class Workers:
         """libvirt waits five seconds for a guest to release a device or to open a tray."""
         self.shutdowns = trio.CapacityLimiter(2)
         """Shutdowns and reboots through a guest agent, for whose end libvirt waits up to a minute."""
-        self._agents, self._stalled_agents = trio.CapacityLimiter(4), trio.CapacityLimiter(2)
+        self._agents = trio.CapacityLimiter(4)
+        self._stalled_agents = trio.CapacityLimiter(2)
         self._turns = Locks()
         self.stalled: set[str] = set()
         """The uuids of the domains whose guest agent did not answer its last call in time."""

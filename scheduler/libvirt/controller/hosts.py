@@ -329,7 +329,9 @@ class Hosts:
 
     async def _hand_over(self, old: Link, new: Link) -> None:
         """Move what is known of a host to another link. A crash leaves it in both, and the next report repeats this."""
-        new.report, new.dead, new.fenced_boot = new.report or old.report, old.dead, old.fenced_boot
+        new.report = new.report or old.report
+        new.dead = old.dead
+        new.fenced_boot = old.fenced_boot
         await self.note(new)
         for vm_uuid, missed in old.missed.items():
             await self.note_missed(new, vm_uuid, missed)
@@ -337,8 +339,12 @@ class Hosts:
             await self.note_missed(old, vm_uuid, None)
         async with old.noting:
             await self.notes.write(_NOTE + old.agent.name, None)
-            old.report, old.dead, old.fenced_boot, old.noted = None, False, "", None
-            old.listed, old.is_lister = None, False
+            old.report = None
+            old.dead = False
+            old.fenced_boot = ""
+            old.noted = None
+            old.listed = None
+            old.is_lister = False
         self.changed()
 
     async def _follow(self, link: Link, scope: trio.CancelScope) -> None:
@@ -410,7 +416,9 @@ class Hosts:
             if wants_figures:
                 link.figures_order = order
                 link.figures_due_s = now_s + _figures_pause_s(link, len(self._view.disks))
-        link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
+        link.problem = problem
+        link.answers = answers
+        link.dead = link.dead and not answers
         link.silent_since_s = math.inf if answers else min(link.silent_since_s, trio.current_time())
         link.is_death_checked &= link.dead
         link.is_lost &= not answers
@@ -433,7 +441,9 @@ class Hosts:
         link.was_away |= link.report is not None and link.report.boot != report.boot
         link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
         link.report = _with_expected(_with_last_known(report, link.report), link)
-        link.mirror, link.listed, link.order = mirror, listed, order
+        link.mirror = mirror
+        link.listed = listed
+        link.order = order
 
     # --------------------------------------------------------------------------------------------------------- listers
 
@@ -456,7 +466,8 @@ class Hosts:
             links = self.links.values()
             if any(link.is_lister and self._is_complete(link) for link in links):
                 for link in (link for link in links if link.listed is not None and not link.is_lister):
-                    link.listed, link.mirror = None, replace(link.mirror, listed=None)
+                    link.listed = None
+                    link.mirror = replace(link.mirror, listed=None)
                     self.changed()
 
     def _choose_listers(self) -> list[Link]:
@@ -510,7 +521,8 @@ class Hosts:
             if link.was_away and not link.problem:
                 # Controllers that differ in this would undo each other's network plans for good.
                 stored = _noted_state(await self.notes.read_one(_NOTE + link.agent.name))
-                link.was_away, link.fenced_boot = False, stored.fenced_boot or link.fenced_boot
+                link.was_away = False
+                link.fenced_boot = stored.fenced_boot or link.fenced_boot
                 self.changed()
             if (report := link.report) is not None:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
@@ -524,7 +536,9 @@ class Hosts:
     async def note_dead(self, link: Link) -> None:
         """Take a silent host for dead, durably. Raises TryAgain."""
         async with self._noting_failure:
-            was_dead, link.dead, link.is_death_checked = link.dead, True, True
+            was_dead = link.dead
+            link.dead = True
+            link.is_death_checked = True
             try:
                 await self.note(link)
             except BaseException:
@@ -563,7 +577,9 @@ class Hosts:
                     stored, missed = _noted_state(notes.get(_NOTE + link.agent.name)), _missed_by(link, notes)
                     is_dead = stored.dead and stored.report.boot == link.report.boot
                     if (is_dead, missed) != (link.dead, link.missed):
-                        link.dead, link.missed, link.fenced_boot = is_dead, missed, stored.fenced_boot
+                        link.dead = is_dead
+                        link.missed = missed
+                        link.fenced_boot = stored.fenced_boot
                         self.changed()
 
     @asynccontextmanager
@@ -760,7 +776,9 @@ def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:
     """The link, given what the notes say of its host."""
     if stored := notes.get(_NOTE + link.agent.name):
         note = unpack(zlib.decompress(stored), Note)
-        link.report, link.dead, link.fenced_boot = note.report, note.dead, note.fenced_boot
+        link.report = note.report
+        link.dead = note.dead
+        link.fenced_boot = note.fenced_boot
     link.missed = _missed_by(link, notes)
     return link
 

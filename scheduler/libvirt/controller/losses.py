@@ -129,7 +129,8 @@ class LossDetector:
 
     async def _poll(self) -> None:
         if not (silent := self._silent()):
-            self._verdicts, self._machine_silent_since_s = {}, {}
+            self._verdicts = {}
+            self._machine_silent_since_s = {}
             return
         after_s = (await Ring(self._hosts).settings()).failover_after_s
         before, self._machine_silent_since_s = self._machine_silent_since_s, {}
@@ -138,7 +139,8 @@ class LossDetector:
                 if host in self._verdicts and self._verdicts[host].was_stopped:
                     nursery.start_soon(self._probe, link, before.get(host, trio.current_time()))
         reports = await ask_ring_hosts(self._hosts, ListSilentHosts(), ANSWER_S_MAX)
-        now_s, self._verdicts = trio.current_time(), {}
+        now_s = trio.current_time()
+        self._verdicts = {}
         for host, link in self._silent().items():
             evidence = Evidence(host, reports, now_s - self._machine_silent_since_s.get(host, now_s))
             verdict = self._verdicts[host] = judge(evidence, after_s)

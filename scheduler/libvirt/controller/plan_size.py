@@ -35,7 +35,8 @@ class PlanSize:
     def fit(self, built: BuiltPlan) -> BuiltPlan:
         """Return the plan without the parts that there is no room for, and with a problem for each of those."""
         change = difference(self._built, built.plan)
-        self._built, self._plan = built.plan, change.applied_to(self._plan)
+        self._plan = change.applied_to(self._plan)
+        self._built = built.plan
         for key in change.removed:
             del self._sizes[key]
         for kind in KINDS:

@@ -77,7 +77,8 @@ class WantedPlan:
                 plan = replace(plan, groups={**plan.groups, **newer})
             for key in built.problems.keys() - self.problems.keys():
                 log.warning("a record is left out of the network plan", reason=built.problems[key][0])
-            self.read_at, self.problems = began_at, built.problems
+            self.read_at = began_at
+            self.problems = built.problems
             return self._change(difference(self.plan, plan))
 
     async def read_group(self, source: PlanSource, group_id: str) -> None:

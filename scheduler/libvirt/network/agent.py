@@ -68,7 +68,9 @@ class NetworkAgent:
 
     async def watch_devices(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep what the status says of the host's devices current."""
-        self.makes_vlans, self._mtus = await machine.makes_vlans(), await machine.read_devices()
+        makes_vlans = await machine.makes_vlans()
+        self._mtus = await machine.read_devices()
+        self.makes_vlans = makes_vlans
         self.update_leases()
         task_status.started()
         while True:
@@ -92,7 +94,9 @@ class NetworkAgent:
                 head = replace(head, serial=max(call.serial, call.base + 1), digest=call.digest)
             if head != self.head:
                 await trio.to_thread.run_sync(self._store.write, head, change)
-                self.head, self.switch.host_id, self.switch.plan = head, head.identity.host_id, change.applied_to(old)
+                self.switch.plan = change.applied_to(old)
+                self.head = head
+                self.switch.host_id = head.identity.host_id
                 self.switch.proxies.folder = head.identity.socket_folder
             self.confirmed.touch()
             self.update_leases()

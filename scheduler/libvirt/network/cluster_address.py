@@ -62,7 +62,7 @@ async def hold_address(_: object, call: HoldAddress, channel: Channel) -> None:
     single = f"{address}/{address.max_prefixlen} dev {device.name}"
     lifetime_s = int(min(call.until_s - time.monotonic() - _EXPIRY_LATE_S, LIFETIME_S_MAX))
     if lifetime_s > 0:
-        nodad = " nodad" * (address.version == 6)
+        nodad = " nodad" if address.version == 6 else ""
         await HOST.batch("ip", f"address replace {single} valid_lft {lifetime_s} preferred_lft 0{nodad}")
         if call.announce or not device.has_address:
             _announce(address, device)

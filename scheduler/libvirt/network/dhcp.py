@@ -68,11 +68,11 @@ class ServiceAddresses:
         self._namespace.sysctl({f"ipv4/conf/{BRIDGE}/arp_announce": 2})
         # dnsmasq answers from a subnet's first address, so the metadata address comes last.
         missing = sorted(wanted - present, key=lambda each: each.network.prefixlen)
-        await self._namespace.batch(
-            "ip",
-            *(f"address delete {each} dev {BRIDGE}" for each in present - wanted),
-            *(f"address add {each} dev {BRIDGE}{' nodad' * (each.version == 6)}" for each in missing),
-        )
+        lines = [f"address delete {each} dev {BRIDGE}" for each in present - wanted]
+        for address in missing:
+            nodad = " nodad" if address.version == 6 else ""
+            lines.append(f"address add {address} dev {BRIDGE}{nodad}")
+        await self._namespace.batch("ip", *lines)
 
 
 class Dnsmasq:

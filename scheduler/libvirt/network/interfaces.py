@@ -39,7 +39,10 @@ async def set_addresses(namespace: Namespace, interfaces: Sequence[Interface]) -
     await namespace.batch("ip", *(f"address delete {each} dev {name}" for name, each in surplus), check=False)
     missing = wanted if surplus else wanted - present  # an address can take others of its subnet with it
     # Even with accept_dad=0, an IPv6 address without `nodad` is tentative for a moment, and can't be bound or announced.
-    lines = [f"address replace {each} dev {name}{' nodad' * (each.version == 6)}" for name, each in missing]
+    lines = []
+    for name, address in missing:
+        nodad = " nodad" if address.version == 6 else ""
+        lines.append(f"address replace {address} dev {name}{nodad}")
     await _try_all(namespace, lines)
 
 

@@ -35,7 +35,8 @@ class Neighbours:
     def __init__(self, place: Place) -> None:
         self._place = place
         self._loader = Loader(place.namespace)
-        self._loading, self._entering = trio.Lock(), trio.Lock()
+        self._loading = trio.Lock()
+        self._entering = trio.Lock()
         self._written: Surroundings | None = None
         self._known: list[Neighbour] = []
         self._tables: dict[str, Table] = {}
@@ -46,7 +47,8 @@ class Neighbours:
             if (around := self.around) != self._written:
                 known = await trio.to_thread.run_sync(neighbour_rules.known_neighbours, around)
                 self._tables = await trio.to_thread.run_sync(neighbour_rules.tables, around, known)
-                self._written, self._known = around, known
+                self._written = around
+                self._known = known
             self._place.namespace.sysctl(_NO_UNSOLICITED_ENTRIES)
             await self._loader.load(self._tables)
 

@@ -42,7 +42,10 @@ async def add_taps(server_id: str, macs: Collection[str], multiqueue: Collection
 
     They stay down until `connect`. One that exists is kept. Without an owner, any local user could open them.
     """
-    lines = (f"tuntap add dev {tap_name(m)} mode tap user 0 vnet_hdr{' multi_queue' * (m in multiqueue)}" for m in macs)
+    lines = []
+    for mac in macs:
+        options = "vnet_hdr multi_queue" if mac in multiqueue else "vnet_hdr"
+        lines.append(f"tuntap add dev {tap_name(mac)} mode tap user 0 {options}")
     await HOST.batch("ip", *lines, check=False)
     await HOST.batch("ip", *(f'link set dev {tap_name(mac)} alias "server {server_id}"' for mac in macs))
 

@@ -208,7 +208,7 @@ def _staying_copies(job: Job) -> tuple[list[str], list[str]] | None:
             is_repaired = any(copy.state == BEHIND and copy.host not in names for copy in members(copies))
             if group.id not in link.ring_obstacles or (is_unplaced and is_needed and is_repaired):
                 return None
-            warning = ", and without this host it would have no majority of current copies" * is_needed
+            warning = ", and without this host it would have no majority of current copies" if is_needed else ""
             staying[link.ring_obstacles[group.id] + warning, is_unplaced and not is_needed] += 1
         for (reason, is_harmless), count in sorted(staying.items()):
             what = "1 disk on the ring keeps its copy" if count == 1 else f"{count} disks on the ring keep their copies"

@@ -149,9 +149,8 @@ async def _exercise(job: Job, journal: _Journal, pool: Hypervisor) -> None:
     state = journal.state
     removal = await remove_scratch(pool, state.unclean_runs, state.disowned, journal.save)
     if removal.removed_count:
-        journal.add(
-            Finding(AREA, state.step, Status.OK, f"{removal.removed_count} object{'s' * (removal.removed_count > 1)}")
-        )
+        noun = "objects" if removal.removed_count > 1 else "object"
+        journal.add(Finding(AREA, state.step, Status.OK, f"{removal.removed_count} {noun}"))
     await journal.begin("reserve room")
     guest = await _guest(job, state.image_id)
     place, other = await _claim(job, state, pool, guest)

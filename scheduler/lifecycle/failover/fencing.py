@@ -118,7 +118,8 @@ class Fencer:
         await self._tools.jobs.repeat("fencing", self._run_once, POLL_S, pause_first=True)
 
     async def _run_once(self) -> None:
-        elapsed_s, self._polled_s = trio.current_time() - self._polled_s, trio.current_time()
+        elapsed_s = trio.current_time() - self._polled_s
+        self._polled_s = trio.current_time()
         silences: dict[str, Silence] = {}
         errors: list[Exception] = []
 

@@ -40,7 +40,9 @@ log = structlog.get_logger("scheduler.failover")
 
 class FailoverKeeper:
     def __init__(self, tools: Tools, refresher: Refresher, executor: Executor) -> None:
-        self._tools, self._refresher, self._executor = tools, refresher, executor
+        self._tools = tools
+        self._refresher = refresher
+        self._executor = executor
         self.stranded: Mapping[str, str] = {}
         """By server id: why a stalled server, or one of a lost host, is not restarted now."""
         self._live_since_s: dict[str, float] = {}
@@ -69,7 +71,8 @@ class FailoverKeeper:
 
     async def _run_once(self) -> None:
         before, lost = self._lost, self._confirmed_losses()
-        self._lost, self._due_s = lost, trio.current_time() + CALM_POLL_S
+        self._lost = lost
+        self._due_s = trio.current_time() + CALM_POLL_S
         stalled_before, self._stalled = self._stalled, self._stalled_servers()
         if lost.keys() - before.keys() or self._stalled != stalled_before:
             await self._refresher.poll()

@@ -54,7 +54,8 @@ class RoomCheck:
         found: dict[str, int] = {}
         async with self._turn:
             if (basis := (facts.records, usage, facts.now_s // PLAN_KEPT_S)) != self._basis:
-                self._basis, self._planned = basis, {}
+                self._basis = basis
+                self._planned = {}
             for pool_id, kind in {(server.pool_id, kind) for server in servers for kind in ("host", "zone")}:
                 domains = domains_of((host for host in hosts if host.pool_id == pool_id), kind)
                 short = Counter(without_room(domains, usage, shares, overheads_of(hosts)))

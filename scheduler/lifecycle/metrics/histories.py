@@ -35,7 +35,9 @@ class Histories(Generic[L]):
     """`kind` is a letter. It and the order of `fields` are part of what is stored."""
 
     def __init__(self, kind: bytes, load: Callable[..., L], fields: Sequence[str], now_s: Callable[[], float]) -> None:
-        self._kind, self._fields, self._now_s = kind, fields, now_s
+        self._kind = kind
+        self._fields = fields
+        self._now_s = now_s
         self._load: Callable[..., L] = load
         self._rings = [Ring(TIERS[tier], len(fields)) for tier in MEMORY_TIERS]
         self._latest: dict[bytes, _Latest[L]] = {}

@@ -69,7 +69,8 @@ class Monitor:
     """The monitor of one controller. Several controllers each measure for themselves."""
 
     def __init__(self, tools: Tools) -> None:
-        self._pools, self._database = tools.pools, tools.database
+        self._pools = tools.pools
+        self._database = tools.database
         self.hosts = Histories(b"h", Load, LOAD_FIELDS, tools.now_s)
         self.servers = Histories(b"s", Load, LOAD_FIELDS, tools.now_s)
         self.volumes = Histories(b"v", Load, VOLUME_FIELDS, tools.now_s)

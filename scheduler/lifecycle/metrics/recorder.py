@@ -37,7 +37,8 @@ INCOMPLETE: Final = "part of the history cannot be read from the object store no
 
 class Recorder:
     def __init__(self, tools: Tools, kinds: Sequence[Histories[Any]]) -> None:
-        self._tools, self._kinds = tools, kinds
+        self._tools = tools
+        self._kinds = kinds
         self._archive = None if tools.metrics is None else Archive(tools.metrics, tools.new_id)
         self._written_s = 0
         self._is_loaded = self._archive is None
@@ -59,7 +60,8 @@ class Recorder:
 
     def _begin(self) -> None:
         now_s = self._tools.now_s()
-        self._written_s, self._is_loaded = int(now_s // WRITE_S * WRITE_S), False
+        self._written_s = int(now_s // WRITE_S * WRITE_S)
+        self._is_loaded = False
         self._clock_offset_s = now_s - trio.current_time()
 
     def _now_s(self) -> int:

@@ -25,7 +25,9 @@ _SPARE_SLOTS: Final = 6
 
 class Ring:
     def __init__(self, tier: Tier, width: int) -> None:
-        self.step_s, self._count, self._width = tier.step_s, tier.keep_s // tier.step_s + _SPARE_SLOTS, width
+        self.step_s = tier.step_s
+        self._count = tier.keep_s // tier.step_s + _SPARE_SLOTS
+        self._width = width
         self._rows: dict[bytes, int] = {}
         self._free: list[int] = []
         self._values = np.empty((0, self._count, width), np.float32)
@@ -42,7 +44,8 @@ class Ring:
         if slot != self._newest:
             low, high = sorted((self._newest, slot))
             self._values[:, np.arange(max(low, high - self._count) + 1, high + 1) % self._count] = np.nan
-            self._newest, self._weights = slot, {}
+            self._newest = slot
+            self._weights = {}
 
     def add(self, key: bytes, sample: Sequence[float | None]) -> None:
         row, place = self._row(key), self._newest % self._count
@@ -64,7 +67,10 @@ class Ring:
 
     def points(self, start_s: int, end_s: int, key: bytes | None = None) -> Points:
         """What it has of that time, for one series or all."""
-        keys = list(self._rows) if key is None else [key] * (key in self._rows)
+        if key is None:
+            keys = list(self._rows)
+        else:
+            keys = [key] if key in self._rows else []
         rows = np.array([self._rows[each] for each in keys], int)
         slots = np.arange(self._newest - self._count, self._newest) + 1
         slots = slots[(slots * self.step_s >= start_s) & (slots * self.step_s < end_s)]

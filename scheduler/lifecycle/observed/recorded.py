@@ -48,7 +48,8 @@ class _SortedTable(Generic[R]):
         records = self._table.read(connection)
         if records is not self._records:
             gone, come = differing(list(self._records.values()), list(records.values()))
-            self._records, self._sorted = records, _resorted(self._sorted, gone, come)
+            self._sorted = _resorted(self._sorted, gone, come)
+            self._records = records
         return self._sorted
 
 

@@ -127,7 +127,8 @@ class Watcher:
 
     async def follow_copies(self, pools: Mapping[str, PoolInventory]) -> None:
         """Claim the stores in which the copies of disks on the ring are, and an incoming one's."""
-        claimed, self._uncopied = self._tools.chooser.claimed_copies(), set()
+        claimed = self._tools.chooser.claimed_copies()
+        self._uncopied = set()
         for disk in (disk for inventory in pools.values() for disk in inventory.disks) if claimed else ():
             if disk.stores and not disk.unfinished and claimed.get(disk.disk_id, disk.stores) != disk.stores:
                 owner, copies = disk.server_id or disk.disk_id, {disk.disk_id: disk.stores}

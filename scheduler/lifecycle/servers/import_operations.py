@@ -129,7 +129,8 @@ def finish(connection: Connection, server_id: str, state: ImportState) -> None:
     if server is None or server.state in (ServerState.ERROR, ServerState.DELETING):
         return
     if server.options.importing and tasks.open_task(connection, server_id) is None:
-        options, fault = replace(server.options, importing=""), _FRESH_FIRMWARE * (state is ImportState.DISKS_ONLY)
+        options = replace(server.options, importing="")
+        fault = _FRESH_FIRMWARE if state is ImportState.DISKS_ONLY else ""
         store.change(connection, ServerRecord, server_id, state=ServerState.STOPPED, options=options, fault=fault)
 
 

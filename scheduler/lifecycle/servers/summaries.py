@@ -139,7 +139,8 @@ class Summaries:
     ) -> Listing:
         """`read` in a transaction of its own. A list is not repeated until the database or the pools' reports change."""
         if len(pools) != len(self._pools) or not all(map(operator.is_, pools, self._pools)):
-            self._pools, seen = pools, _Seen.of(pools)
+            seen = _Seen.of(pools)
+            self._pools = pools
             if (seen.addresses, seen.hosts) != (self._seen.addresses, self._seen.hosts):
                 self._seen = seen
         if server_id:

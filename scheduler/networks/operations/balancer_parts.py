@@ -76,8 +76,10 @@ class Editor:
     """Edits one load balancer, under the networking lock. Methods raise RequestError, NoSuchRecord or AmbiguousName."""
 
     def __init__(self, transaction: TransactionContext, record: BalancerRecord) -> None:
-        self._transaction, self._connection = transaction, transaction.connection
-        self._record, self._reserved = record, reserved_addresses(self._connection, record.network_id)
+        self._transaction = transaction
+        self._connection = transaction.connection
+        self._record = record
+        self._reserved = reserved_addresses(self._connection, record.network_id)
         self._subnet = store.get(self._connection, SubnetRecord, record.subnet_id)
         self._before = read_configuration(self._connection, record)
         self._parts: dict[str, Part] = {part.id: part for part in self._before.parts}

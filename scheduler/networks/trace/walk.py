@@ -29,7 +29,10 @@ def trace(scene: Scene, macs: Sequence[str], packet: Packet) -> Trace:
 
 class _Walk:
     def __init__(self, scene: Scene, ports: dict[str, tuple[Network, Port]], depth: int) -> None:
-        self.scene, self.plan, self.ports, self.depth = scene, scene.plan, ports, depth
+        self.scene = scene
+        self.plan = scene.plan
+        self.ports = ports
+        self.depth = depth
         self.steps: list[Step] = []
         self.untranslated: dict[tuple[str, str, str], tuple[str, str]] = {}
         """By router, and by source and destination of an answer: what the router turns them back into."""
@@ -260,7 +263,12 @@ def _via(hop: Hop, packet: Packet) -> str:
 
 
 def _forwarding(arrived: Packet, sent: Packet, hop: Hop, network: str) -> str:
-    changes = [f"to {sent.destination}"] * (sent.destination != arrived.destination)
-    changes += [f"port {sent.port}"] * (sent.port != arrived.port)
-    changes += [f"from {sent.source}"] * (sent.source != arrived.source)
+    """Say in words how a router forwards a packet, and what it translates."""
+    changes = []
+    if sent.destination != arrived.destination:
+        changes.append(f"to {sent.destination}")
+    if sent.port != arrived.port:
+        changes.append(f"port {sent.port}")
+    if sent.source != arrived.source:
+        changes.append(f"from {sent.source}")
     return " ".join(["forwards it", *changes, f"on network {network}{_via(hop, sent)}"])

@@ -21,7 +21,8 @@ class PoolDisks:
 
     def __init__(self, inventory: PoolInventory, problem: str = "", earlier: PoolDisks | None = None) -> None:
         """The verdicts of `earlier` are taken over where nothing but growth has changed."""
-        self.inventory, self.problem = inventory, problem
+        self.inventory = inventory
+        self.problem = problem
         self.hosts = {host.uuid: host for host in inventory.hosts}
         self.ring = next((sr for sr in inventory.srs if sr.type == RING), None)
         self._live = {host.uuid for host in inventory.hosts if host.live and not problem}

@@ -48,7 +48,8 @@ class TerminalFilter:
         """What may be written to a terminal now."""
         text = self._held + self._decoder.decode(data)
         end = unfinished.start() if (unfinished := _UNFINISHED.search(text)) else len(text)
-        text, self._held = text[:end], text[end:]
+        self._held = text[end:]
+        text = text[:end]
         parts = re.split(f"({_SEQUENCE.pattern})", text)
         return "".join(
             (part if _HARMLESS.fullmatch(part) else "") if index % 2 else _printable(part, "\a\b\t\n\r\x0e\x0f")

@@ -262,10 +262,11 @@ def _lines(
 ) -> Iterator[tuple[str, str]]:
     hardware = server.options.hardware
     yield "name", server.name
-    yield "source", machine.source + ", Windows" * machine.is_windows
+    yield "source", f"{machine.source}, Windows" if machine.is_windows else machine.source
     yield "vCPUs", str(server.vcpus)
     yield "memory", f"{server.memory_mib} MiB"
-    yield "firmware", machine.firmware + ", with its variables" * (UEFI_VARIABLES in machine.firmware_state)
+    has_variables = UEFI_VARIABLES in machine.firmware_state
+    yield "firmware", f"{machine.firmware}, with its variables" if has_variables else machine.firmware
     if machine.has_tpm:
         yield "TPM", "with its state" if TPM_STATE in machine.firmware_state else "a new one"
     for number, disk in enumerate(machine.disks, 1):

@@ -71,7 +71,7 @@ async def list_flavors(request: ListFlavors, context: Context) -> tuple[FlavorRe
     if context.is_operator:
         return found
     own = context.caller.project
-    return tuple(replace(each, projects=(own,) * each.private) for each in found if each.is_offered_to(own))
+    return tuple(replace(each, projects=(own,) if each.private else ()) for each in found if each.is_offered_to(own))
 
 
 @handles(DeleteFlavor)

@@ -372,8 +372,10 @@ class PoolSession:
 
     def switch_to(self, other: PoolSession) -> None:
         """Use another session's addresses, login and trust from the next call on."""
-        self.settings, self.whereabouts = other.settings, other.whereabouts
-        self.context, self.trust = other.context, other.trust
+        self.settings = other.settings
+        self.whereabouts = other.whereabouts
+        self.context = other.context
+        self.trust = other.trust
 
     async def call(self, method: str, *args: Value, timeout_s: float | None = None) -> Any:
         """Call a message; integers in `args` may be integers. Its answer, as XML-RPC has it: integers are strings.

@@ -171,7 +171,8 @@ def networks(cache: PoolCache, pool: str) -> Iterator[Finding]:
             yield Finding("networks", subject, Status.WARNING, f"{names[facts.name]} networks have this name", remedy)
         elif not facts.network_id:
             pifs = [cache.record("PIF", ref) or {} for ref in refs(network, "PIFs")]
-            use = ", management" * any(pif.get("management") is True for pif in pifs)
+            is_management = any(pif.get("management") is True for pif in pifs)
+            use = ", management" if is_management else ""
             yield Finding("networks", subject, Status.OK, f"{facts.bridge}{use}")
     if any("nbd" in refs(network, "purpose") for network, _ in every):
         yield Finding("networks", "NBD", Status.OK, "backups can read changed blocks only")

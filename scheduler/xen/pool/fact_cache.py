@@ -37,7 +37,8 @@ class FactCache(Generic[Facts]):
         names = cluster, _names(cache)
         earlier = self._kept if names == self._names else {}
         claims = cache.claims if isinstance(cache, Owned) else {}
-        self._names, self._kept = names, {}
+        self._names = names
+        self._kept = {}
         for ref, record in records.items():
             sources, kept = (record, claims.get(ref), self._sources(cache, record)), earlier.get(ref)
             facts = kept[1] if kept and kept[0] == sources else self._compute(cache, record, cluster, ref)

@@ -306,7 +306,8 @@ class Follower:
             while True:
                 try:
                     worker = await self._wait_for_changes(worker)
-                    self.trouble, wait_s = None, RETRY_S_MIN
+                    self.trouble = None
+                    wait_s = RETRY_S_MIN
                 except EventsLost:
                     self._forget()
                 except HypervisorError as error:

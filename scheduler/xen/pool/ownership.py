@@ -76,7 +76,9 @@ class Owned(PoolCache):
         super().__init__()
         self.token = cache.token
         self.tables = dict(cache.tables)
-        self.claims, self.unsigned, self.rivals = {}, {}, {}
+        self.claims = {}
+        self.unsigned = {}
+        self.rivals = {}
         self._cluster = cluster
         for name, keys in _LOOKED_UP_BY.items():
             self.tables[name] = cache.tables[name].copy()

@@ -75,7 +75,8 @@ class _Talk:
         """Wait until there may be something to say; what it is, and None when the client has gone."""
         await self._event.wait()
         self._event = trio.Event()
-        said, self._answers = self._answers + self._client.update(), b""
+        said = self._answers + self._client.update()
+        self._answers = b""
         return said if said or not self._over else None
 
     async def listen(self, stream: trio.abc.Stream) -> None:

@@ -86,7 +86,8 @@ class RfbServer:
         if self._wanted is None or self._shown == self._screen.version:
             return b""
         x, y, width, height = self._wanted
-        self._wanted, self._shown = None, self._screen.version
+        self._wanted = None
+        self._shown = self._screen.version
         paper, ink = self._pixels.pixel(PAPER, 0), self._pixels.pixel(INK, 1)
         rows = draw(self._screen.lines, paper, ink)[y : y + height]
         head = struct.pack(">BxH4Hi", 0, 1, x, y, width, height, 0)

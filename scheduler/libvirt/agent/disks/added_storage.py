@@ -135,7 +135,8 @@ async def _apply(host: Host, definition: Definition) -> None:
     if after is not None and after.is_for(host.name):
         new = KINDS[after.spec.kind].open(host, after, _secret_file(host, after))
         if isinstance(old, Directory) and isinstance(new, Directory) and before is not None and before.id == after.id:
-            old.tags, new = new.tags, old  # a new one would delete the layers that the old one is making
+            old.tags = new.tags
+            new = old  # a new one would delete the layers that the old one is making
         host.storages[sr] = new
     if isinstance(old, NetworkStorage):
         await old.close()

@@ -55,7 +55,8 @@ async def keep_merging(host: Host) -> None:
         for storage in [each for each in host.storages.values() if isinstance(each, Directory)]:
             # A domain that has ended leaves the layers that were not worth a pull.
             if storage.has_changed or before - domains or (is_retry and storage.has_unmerged):
-                storage.has_changed, storage.has_unmerged = False, True
+                storage.has_changed = False
+                storage.has_unmerged = True
                 with suppress(HypervisorError, OSError):  # the storage's report tells what is wrong with it
                     storage.has_unmerged = not await merge_all(host, storage)
 
@@ -176,7 +177,8 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
             await _commit(storage, entry, found.commits[0], running)
         elif found.pull_depth and may_pull:
             may_pull = False  # a busy guest fills each new top
-            pace.top, pace.pull_bytes = entry.top, found.pull_bytes
+            pace.top = entry.top
+            pace.pull_bytes = found.pull_bytes
             await _pull(storage, entry, found, running)
             pace.top = ""
         else:

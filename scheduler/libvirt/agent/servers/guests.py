@@ -104,7 +104,8 @@ class _Watcher:
     def __init__(self, host: Host, nursery: trio.Nursery) -> None:
         self._host = host
         self._nursery = nursery
-        self._asking, self._asking_stalled = trio.CapacityLimiter(ASKED_AT_ONCE_MAX), trio.CapacityLimiter(1)
+        self._asking = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
+        self._asking_stalled = trio.CapacityLimiter(1)
         self._told: dict[tuple[str, int], Guest] = {}
         """What the agents of the running domains said, by server id and domain id."""
         self._machine: Machine | None = None

@@ -67,7 +67,8 @@ class Directory:
         self.paces: dict[str, pulls.Pace] = {}
         """By disk id."""
         self._working = Locks()
-        self.real_path, self.file_system = path, 0
+        self.real_path = path
+        self.file_system = 0
         """Without symbolic links, and its device number; as of the last report."""
         self._thread = trio.CapacityLimiter(1)
         self._cache_mode = ""
@@ -122,7 +123,8 @@ class Directory:
         disks = tuple(replace(entry.disk, used_bytes=taken.get(entry.top, 0)) for entry in entries)
         tops = {entry.top for entry in entries}
         others = [(f"layers/{name}", found) for name, found in layers.items() if name not in tops]
-        self.real_path, self.file_system = self.folder.path.resolve(), self.folder.path.stat().st_dev
+        self.real_path = self.folder.path.resolve()
+        self.file_system = self.folder.path.stat().st_dev
         ours = {LABEL, JOURNAL, MERGES, *(path.name for path in links(self.folder) if path.parent == self.real_path)}
         others += [(name, found) for name, found in _files(self.folder.path) if name not in ours]
         space = os.statvfs(self.folder.path)

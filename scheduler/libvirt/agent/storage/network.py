@@ -51,8 +51,11 @@ class NetworkStorage(ABC):
 
     def __init__(self, host: StorageHost, definition: Definition, secret_file: Path) -> None:
         """The constructor does no I/O."""
-        self.uuid, self.name = definition.sr, definition.spec.name
-        self._host, self._spec, self._secret_file = host, definition.spec, secret_file
+        self.uuid = definition.sr
+        self.name = definition.spec.name
+        self._host = host
+        self._spec = definition.spec
+        self._secret_file = secret_file
         self._login_uuid = definition.id
         self._login_at: Any = None
         self._updating = host.locks[f"the catalog of {self.uuid}"]

@@ -58,7 +58,9 @@ class Pace:
     def bytes_max(self, top: str, now_s: float) -> int:
         """The limit for the next pull into that top."""
         if self.top not in ("", top) and self.pull_bytes > _PACED_BYTES_MIN:
-            self.top, self._bytes_max, self._until_s = "", self.pull_bytes // 2, now_s + PACED_S
+            self.top = ""
+            self._bytes_max = self.pull_bytes // 2
+            self._until_s = now_s + PACED_S
         return self._bytes_max if now_s < self._until_s else sys.maxsize
 
 

@@ -68,7 +68,8 @@ class RingStorage:
     def __init__(self, service: Agent, libvirt: Libvirt, config: RingConfig) -> None:
         """The constructor does no I/O."""
         self.config = config
-        self._service, self._libvirt = service, libvirt
+        self._service = service
+        self._libvirt = libvirt
 
     async def call(self, call: Call[A]) -> A:
         """The disk service's answer. Without one, raises NextSr, or Unreachable if the call may have changed something."""

@@ -79,7 +79,8 @@ class Watch:
         reading = reader.next = reader.next or _Reading(storage)
         reading.storage = storage  # it may have been opened again, with other settings
         if not reader.is_busy:
-            reader.is_busy, reader.deadline = True, trio.current_time() + ANSWER_S_MAX
+            reader.is_busy = True
+            reader.deadline = trio.current_time() + ANSWER_S_MAX
             trio.lowlevel.spawn_system_task(self._read, reader)
         while reading.report is None and not self.hangs(storage.uuid):
             with trio.move_on_at(reader.deadline):
@@ -91,23 +92,28 @@ class Watch:
 
     async def _read(self, reader: _Reader) -> None:
         while (reading := reader.next) is not None:
-            storage, reader.next, reader.deadline = reading.storage, None, trio.current_time() + ANSWER_S_MAX
+            storage = reading.storage
+            reader.next = None
+            reader.deadline = trio.current_time() + ANSWER_S_MAX
             try:
                 reading.report = await storage.report()
             except Exception as error:  # an error in a system task would end the agent
                 log.exception("a storage's report failed", storage=storage.name)
                 reading.report = _failed(storage, reader, f"its report failed ({error!r}); see the host's log")
-            reader.facts, reader.disks = reading.report.facts, reading.report.disks if reading.report.problem else ()
+            reader.facts = reading.report.facts
+            reader.disks = reading.report.disks if reading.report.problem else ()
             self._note(storage, reader, reading.report.problem)
             took_s = trio.current_time() - (reader.deadline - ANSWER_S_MAX)
             has_failed = bool(reader.problem) and not reading.report.is_usable
             reader.has_timed_out = has_failed and took_s >= SLOW_FAILURE_S
             reader.ended.set()
             reader.ended = trio.Event()
-        reader.is_busy, reader.deadline = False, math.inf
+        reader.is_busy = False
+        reader.deadline = math.inf
 
     def _note(self, storage: Storage, reader: _Reader, problem: str) -> None:
-        was_well, reader.problem = not reader.problem, problem
+        was_well = not reader.problem
+        reader.problem = problem
         if was_well and problem:
             log.warning("a storage cannot be used", storage=storage.name, reason=problem)
         if was_well == bool(problem):

@@ -289,7 +289,9 @@ class HostFabric(Fabric):
         now_s = trio.current_time()
         for each in group:
             if status := statuses.get(each.uuid):
-                each.status, each.plan, each.boot = status, plan, boots[each.uuid]
+                each.status = status
+                each.plan = plan
+                each.boot = boots[each.uuid]
                 each.tried_at = each.done_at = began_at
                 each.answered_s = now_s
             else:
@@ -306,7 +308,9 @@ class HostFabric(Fabric):
         self._announce_attempt()
 
     async def _attempt(self, recipient: Recipient) -> None:
-        recipient.wake, began_at, problem = trio.Event(), self._wanted.moment(), ""
+        recipient.wake = trio.Event()
+        began_at = self._wanted.moment()
+        problem = ""
         try:
             await self._bring_up_to_date(recipient)
             recipient.done_at = began_at
@@ -317,7 +321,8 @@ class HostFabric(Fabric):
             problem = f"host {self._name(recipient.uuid)}: {error!r}"
         if problem and not recipient.problem:
             log.warning("a host lacks the current network plan", reason=problem)
-        recipient.tried_at, recipient.problem = began_at, problem
+        recipient.tried_at = began_at
+        recipient.problem = problem
         self._announce_attempt()
 
     def _announce_attempt(self) -> None:
@@ -352,9 +357,12 @@ class HostFabric(Fabric):
                 offered_before, recipient.offered = recipient.offered, (call.digest, plan)
                 status = await self._call(recipient, call)
             if status.accepted:
-                recipient.status, recipient.plan, recipient.boot = status, plan, boot
+                recipient.status = status
+                recipient.plan = plan
+                recipient.boot = boot
                 return
-            recipient.status, recipient.offered = None, offered_before
+            recipient.status = None
+            recipient.offered = offered_before
             self._learn(recipient, status)
         raise TryAgain(f"other controllers keep changing the network plan of host {link.agent.name}")
 
@@ -394,7 +402,8 @@ class HostFabric(Fabric):
     def _learn(self, recipient: Recipient, status: NetworkStatus) -> None:
         known = recipient.status
         if known is None or (known.serial, known.digest) != (status.serial, status.digest):
-            recipient.plan, recipient.learnt_at = None, self._wanted.moment()
+            recipient.plan = None
+            recipient.learnt_at = self._wanted.moment()
         recipient.status = status
 
     async def _call(self, recipient: Recipient, call: ApplyPlan) -> NetworkStatus:

@@ -48,7 +48,8 @@ def guest_facts(view: View, placed: Placed) -> GuestFacts:
     if not is_up:
         return GuestFacts(tuple(nics), tuple(disks))
     guest = report.guest
-    return GuestFacts(tuple(nics), tuple(disks), "qemu-guest-agent" * guest.has_agent, guest.system, guest.started_s)
+    tools = "qemu-guest-agent" if guest.has_agent else ""
+    return GuestFacts(tuple(nics), tuple(disks), tools, guest.system, guest.started_s)
 
 
 def _refuse_protection(nics: Iterable[WantedNic]) -> None:

@@ -88,7 +88,9 @@ class Storages:
             ours = (disk for disk in view.copies if disk.sr == sr and disk.owner == view.owner)
             disks = [disk for disk in ours if not cached_image(disk.disk_id)]
             if disks:
-                names = ", ".join(sorted(disk.name for disk in disks)[:3]) + ", ..." * (len(disks) > 3)
+                names = ", ".join(sorted(disk.name for disk in disks)[:3])
+                if len(disks) > 3:
+                    names += ", ..."
                 raise WrongState(f"storage {name} still has disks ({names}); move or delete them first")
             return await self._publish([replace(each, removed=True) for each in view.definitions if each.sr == sr])
 

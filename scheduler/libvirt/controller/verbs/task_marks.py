@@ -60,9 +60,11 @@ class TaskMarks:
         """Afterwards `_seen` has the witnesses, and the other hosts that have entries."""
         answering = [name for name, link in self._hosts.links.items() if link.answers]
         if trio.current_time() >= self._all_read_at + ALL_EVERY_S:
-            self._blank, self._all_read_at = set(), trio.current_time()
+            self._blank = set()
+            self._all_read_at = trio.current_time()
         self._blank.intersection_update(answering)
-        self._chosen, call = self._witnesses(answering), ReadMarks(self._hosts.owner)
+        self._chosen = self._witnesses(answering)
+        call = ReadMarks(self._hosts.owner)
         needed = {name for entries in self._seen.values() for entry in entries for name in entry.witnesses}
         needed.update(self._chosen)
         self._seen, errors = await self._ask(

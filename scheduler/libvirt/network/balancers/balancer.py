@@ -71,7 +71,8 @@ class LoadBalancer:
 
     async def apply(self, wanted: Balancer) -> None:
         async with self._changing:
-            self._wanted, self._loaded_for = wanted, None
+            self._wanted = wanted
+            self._loaded_for = None
             version = version_of(haproxy.address_of(wanted))
             self._place.namespace.sysctl(checks.sysctls(port_device(wanted.interface.mac), version))
             self._watch_members(wanted)
@@ -132,7 +133,8 @@ class LoadBalancer:
         for address, port, listener_port in self._targets - targets:
             flows = f"-f ipv{version_of(address)} -p udp --dport {listener_port} -r {address} --reply-port-src {port}"
             await namespace.run("conntrack", "-D", *flows.split(), check=False)
-        self._targets, self._loaded_for = targets, down
+        self._targets = targets
+        self._loaded_for = down
 
     async def _load_haproxy(self, wanted: Balancer) -> None:
         folder, jail, pid_file = self._daemon.folder, self._place.folder / "empty", self._place.folder / "haproxy.pid"
@@ -141,7 +143,8 @@ class LoadBalancer:
             await self._daemon.apply(None)
             return
         await trio.Path(jail).mkdir(exist_ok=True)
-        is_known, self._description = description == self._description and self._daemon.runs, ""
+        is_known = description == self._description and self._daemon.runs
+        self._description = ""
         is_new = not is_known and description not in await self._ask("show info")
         arguments = ("haproxy", "-W", "-db", "-q", "-p", str(pid_file), "-f", str(folder / haproxy.CONFIG_FILE))
         await self._daemon.apply(Program(arguments, pid_file, reloaded=files, reload_signal=signal.SIGUSR2))

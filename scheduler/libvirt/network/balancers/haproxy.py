@@ -174,7 +174,7 @@ def _server(pool: Pool, member: Member, *, is_http: bool, is_down: bool) -> Iter
             yield f"addr {member.monitor_address or member.address}:{port} port {port}"  # the last colon ends an address
         if check.kind in ("HTTPS", "TLS-HELLO"):  # the PROXY header would be left out without the last option
             is_proxied = pool.protocol.startswith("PROXY") and not (member.monitor_address or member.monitor_port)
-            yield "check-ssl verify none" + " check-send-proxy" * is_proxied
+            yield "check-ssl verify none check-send-proxy" if is_proxied else "check-ssl verify none"
 
 
 def parse_statistics(text: str) -> BalancerStatus:

@@ -43,7 +43,8 @@ class Datagrams:
             with suppress(PermissionError):  # root of a container
                 made.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, BUFFER_BYTES)
                 made.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER_BYTES)
-            self._socket, self._address = made, address
+            self._socket = made
+            self._address = address
 
     def send(self, datagram: bytes, address: Any) -> None:
         """A datagram that can't be sent is dropped."""

@@ -150,7 +150,8 @@ class Leases:
 
     def _follow(self, situation: Situation, now_s: float) -> None:
         if situation.serial != self._situation.serial:
-            self._outdated, self._unknown = {}, frozenset()
+            self._outdated = {}
+            self._unknown = frozenset()
         self._situation = situation
         if self.voters.change(situation.members, situation.fenced_boot):
             # Leases from before the change must be over or renewed. A host's own matter only to other members.
@@ -219,7 +220,8 @@ class Leases:
         unheld = self._situation.versions.keys() - self.held.keys() - outdated
         trying = {key: until_s for key, until_s in self._trying_until_s.items() if key in unheld}
         if any(until_s <= now_s for until_s in trying.values()):
-            trying, self._pause_until_s = {}, now_s + self._random.uniform(TICK_S, ATTEMPT_S + TICK_S)
+            trying = {}
+            self._pause_until_s = now_s + self._random.uniform(TICK_S, ATTEMPT_S + TICK_S)
         free = unheld - self.elsewhere - trying.keys() - self.gates.keys()
         self._free_since_s = {key: self._free_since_s.get(key, now_s) for key in free}
         self._trying_until_s = trying

@@ -94,7 +94,9 @@ class LeaseRunner:
         }
         has_haproxy = not plan.balancers or bool(shutil.which("haproxy", path=ENVIRONMENT["PATH"]))
         self._unsupported = unsupported(plan, devices, makes_vlans=makes_vlans, has_haproxy=has_haproxy)
-        self._things, self._head, self._is_confirmed = things, head, is_confirmed
+        self._things = things
+        self._head = head
+        self._is_confirmed = is_confirmed
 
     def tick(self) -> None:
         """Let time pass for the protocol. Afterwards `Switch.leased` is current."""
@@ -170,7 +172,8 @@ class LeaseRunner:
                 self._datagrams.send(seal(message, self._head.identity.lease_key), address)
         for key in memory.held.keys() ^ self._gates.leases.keys():
             log.info("this host has got a lease" if key in memory.held else "a lease has ended here", id=key)
-        self._gates.leases, self._switch.leased = memory.held, frozenset(memory.held)
+        self._gates.leases = memory.held
+        self._switch.leased = frozenset(memory.held)
 
     async def run(self) -> None:
         try:

@@ -51,12 +51,15 @@ class Voters:
         """Follow the plan. If it returns True, votes for earlier rounds must not be passed to `hear`."""
         if fenced_boot != self.history.fenced_boot:
             # The others have gone on without this host, so it starts as a new one.
-            self.history, self._was_settled = History(fenced_boot=fenced_boot), False
+            self.history = History(fenced_boot=fenced_boot)
+            self._was_settled = False
         elif members == self.members:
             return False
-        self.members, self.digest = members, digest(" ".join(sorted(members)).encode())
+        self.members = members
+        self.digest = digest(" ".join(sorted(members)).encode())
         self.history = replace(self.history, groups=self.groups | {members})
-        self.is_settled, self._agreeing = False, set()
+        self.is_settled = False
+        self._agreeing = set()
         return True
 
     def hear(self, vote: Vote) -> None:

@@ -92,7 +92,8 @@ class Pool:
         if self._is_closing and not self._users:
             if self._cluster is not None:
                 _libraries()[0].rados_shutdown(self._cluster)
-            self._cluster, self._is_closing = None, False
+            self._cluster = None
+            self._is_closing = False
 
     def _connect(self) -> c_void_p:
         rados, spec, cluster = _libraries()[0], self._spec, c_void_p()
@@ -101,7 +102,7 @@ class Pool:
             for name, value in {**_OPTIONS, "mon_host": ",".join(spec.addresses), "key": spec.secret}.items():
                 _checked(rados.rados_conf_set(cluster, name.encode(), value.encode()), f"set {name}", errno.ENOENT)
             if (result := rados.rados_connect(cluster)) < 0:  # after a wrong key, librados keeps trying
-                reason = "no monitor answers, or the user or the key is wrong" * (result == -errno.ETIMEDOUT)
+                reason = "no monitor answers, or the user or the key is wrong" if result == -errno.ETIMEDOUT else ""
                 raise CephError(f"log in at {', '.join(spec.addresses)} as client.{spec.user}", -result, reason)
         except CephError:
             rados.rados_shutdown(cluster)

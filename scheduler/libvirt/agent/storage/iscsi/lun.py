@@ -80,7 +80,8 @@ def _library() -> ctypes.CDLL:
             continue
         for name, (result, *arguments) in _FUNCTIONS.items():
             function = getattr(library, name)
-            function.restype, function.argtypes = result, arguments
+            function.restype = result
+            function.argtypes = arguments
         return library
     raise Refused("libiscsi is missing; install qemu-block-extra")
 
@@ -121,7 +122,8 @@ class Lun:
         last_block, block_bytes = struct.unpack_from(">QI", answer)
         if block_bytes not in (512, 4096):
             raise Refused(f"{self.name} has blocks of {block_bytes} bytes; only 512 and 4096 are supported")
-        self.size_bytes, self.block_bytes = (last_block + 1) * block_bytes, block_bytes
+        self.size_bytes = (last_block + 1) * block_bytes
+        self.block_bytes = block_bytes
 
     async def read(self, offset: int, length: int) -> bytes:
         """Send the SCSI command READ (16)."""
@@ -257,11 +259,13 @@ class Lun:
         return sum(events for _, events in poll.poll(0))
 
     def _forget_answer(self) -> None:
-        self._status, self._error = None, ""
+        self._status = None
+        self._error = ""
 
     def _finished(self, _context: int, status: int, _data: int, _private: int) -> None:
         if self._status is None and self._context is not None:
-            self._status, self._error = status, self._last_error() if status else ""
+            self._error = self._last_error() if status else ""
+            self._status = status
 
     def _last_error(self) -> str:
         return " ".join((_library().iscsi_get_error(self._context) or b"").decode(errors="replace").split())
