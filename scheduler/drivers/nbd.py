@@ -11,7 +11,6 @@ Sources: the NBD project's proto.md; xapi's `ocaml/nbd/src/main.ml`.
 from __future__ import annotations
 
 import errno
-import ssl
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -19,6 +18,7 @@ from typing import Final
 
 import trio
 
+from ringstead_common.tls import pinned_context
 from scheduler.drivers.hypervisor import NextSr, Refused, Unreachable
 
 STALL_S: Final = 60.0
@@ -69,10 +69,7 @@ class NbdClient:
         await self._stream.send_all(_OPTION.pack(b"IHAVEOPT", _STARTTLS, 0))
         if struct.unpack(">8xIII", await self._receive(20)) != (_STARTTLS, _ACK, 0):
             raise Refused(f"{self._where} refuses TLS")
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False  # this one certificate is trusted, whatever names it has
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.load_verify_locations(cadata=certificate)
+        context = pinned_context(certificate)
         secure = self._stream = trio.SSLStream(self._stream, context, https_compatible=True)
         await secure.do_handshake()
 

@@ -21,6 +21,7 @@ from typing import Final
 
 import trio
 
+from ringstead_common.tls import server_context
 from scheduler.xensim import layout, saved
 from scheduler.xensim.model.allowed import refresh
 from scheduler.xensim.model.database import Row
@@ -279,9 +280,8 @@ def _tls(settings: Settings, folder: Path, server: Server) -> tuple[ssl.SSLConte
         except OSError as error:
             raise BadSetting(f"the certificates in {folder} cannot be used: {error}") from None
         return None, bundle
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        context.load_cert_chain(cert, key)
+        context = server_context(cert, key)
     except (OSError, ssl.SSLError) as error:
         raise BadSetting(f"--cert {cert}: {error}") from None
     for pool in site.pools:

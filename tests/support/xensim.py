@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from scheduler.xen.api.trust import unchecked_context
+from ringstead_common.tls import unchecked_context
 
 
 @dataclass(frozen=True)

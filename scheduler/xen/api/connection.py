@@ -29,14 +29,14 @@ from typing import Any
 import trio
 from defusedxml.xmlrpc import DefusedExpatParser
 
+from ringstead_common.tls import client_context, unchecked_context
 from scheduler.xen.api import json_rpc
 from scheduler.xen.api.answers import usual_answer
 from scheduler.xen.api.errors import CertificateRefused, NoAnswer, PoolUnreachable
 from scheduler.xen.api.exchange import exchange
 from scheduler.xen.api.settings import Address, PoolSettings
-from scheduler.xen.api.trust import Trust, unchecked_context
+from scheduler.xen.api.trust import Trust
 from storage_node.http_client import TooLong
-from storage_node.tls_trust import client_context
 
 ANSWER_BYTES_MAX = 256 << 20
 """A pool of 5,000 VMs answers its first `event.from` with some 60 MB; beyond this it is no answer but a fault."""

@@ -12,17 +12,10 @@ from __future__ import annotations
 import hashlib
 import ssl
 
+from ringstead_common.tls import unchecked_context
 from scheduler.drivers.access import KnownHosts
 from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.api.settings import Address, PoolSettings
-
-
-def unchecked_context() -> ssl.SSLContext:
-    """A context that accepts any certificate, for comparing it afterwards."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context
 
 
 class Trust:

@@ -20,6 +20,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
+from ringstead_common.tls import server_context
 from scheduler.xensim.layout import SLOT
 from scheduler.xensim.model.database import Row
 
@@ -68,8 +69,7 @@ def _subfolder(host: Row) -> Path:
 def _load(folder: Path, address: str) -> HostCertificate:
     folder.mkdir(parents=True, exist_ok=True)
     cert, key = certificate(folder, [address])
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(cert, key)
+    context = server_context(cert, key)
     return HostCertificate(cert.read_text(), context)
 
 

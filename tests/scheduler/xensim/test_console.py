@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from scheduler.xen.api.trust import unchecked_context
+from ringstead_common.tls import unchecked_context
 from scheduler.xensim.model.screen import HEIGHT, WIDTH, Screen
 from scheduler.xensim.network.rfb import BadClient, Pixels, RfbServer
 from tests.scheduler.xen.direct import Calls

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from scheduler.xen.api.trust import unchecked_context
+from ringstead_common.tls import unchecked_context
 from tests.support.xensim import Xensim, running_xensim
 
 MIB = 1 << 20
