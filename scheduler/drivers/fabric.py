@@ -42,6 +42,8 @@ class FabricStatus:
     """The names of the hosts whose release ignores `Cluster.node_filter`."""
     answered_s: Mapping[str, float] = field(default_factory=dict, compare=False)
     """When each host gave its status, by its uuid, on the controller's monotonic clock."""
+    reporters: Mapping[str, str] = field(default_factory=dict)
+    """By the text of each problem that a host has reported: that host's name, which the text gives away."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ from typing import Final
 
 from scheduler.drivers.limits import check_image_bytes
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage, truncated
-from scheduler.images.sandbox import MEMORY_BYTES_MAX, confined
+from scheduler.images.sandbox import MEMORY_BYTES_MAX, SETUP_FAILED, confined
 
 INSPECT_S_MAX: Final = 600.0
 _INFO_LINES_MAX: Final = 20_000
@@ -81,11 +81,14 @@ def convert_vhd(path: Path, disk_bytes: int, target: Path, progress: Callable[[f
 
 
 def _check_tables(path: Path, source: str, *, is_dirty: bool) -> None:
-    """A qcow2 file with lazy reference counts is dirty after a loss of power. Reading it needs no counts."""
+    """Raise BadImage if `qemu-img check` finds more than leaks and missing reference counts.
+
+    A qcow2 file with lazy reference counts is dirty after a loss of power. Reading it needs no counts.
+    """
     with closing(_run(["check", "-q"], path, source, with_findings=is_dirty)) as lines:
         for line in lines:
             if line.strip() and not line.startswith("Leaked") and not _NOT_COUNTED_YET.match(line):
-                raise _failure(line.encode(), source)
+                raise _failure(_first_line(line, source))
 
 
 def _qcow2_features(head: bytes) -> int:
@@ -177,13 +180,20 @@ def _run(
         if time.monotonic() >= deadline_s:
             raise BadImage(f"`qemu-img {words[0]}` did not finish with it in {time_s:.0f} s")
         errors.seek(0)
-        raise _failure(errors.read(HEAD_BYTES) or f"qemu-img ended with status {run.returncode}".encode(), source)
+        said = errors.read(HEAD_BYTES).decode(errors="replace") or f"qemu-img ended with status {run.returncode}"
+        reason = _first_line(said, source)
+        if run.returncode == SETUP_FAILED:
+            raise BadImage(f"qemu-img was not run, because {reason}")
+        raise _failure(reason)
 
 
-def _failure(errors: bytes, source: str) -> BadImage:
-    reason = errors.decode(errors="replace").replace(f" '{source}'", "").strip().partition("\n")[0][:200]
-    if reason.startswith("the sandbox"):
-        return BadImage(f"qemu-img was not run, because {reason}")
+def _first_line(said: str, source: str) -> str:
+    """Return the beginning of what qemu-img has printed, without the name of its source."""
+    return said.replace(f" '{source}'", "").strip().partition("\n")[0][:200]
+
+
+def _failure(reason: str) -> BadImage:
+    """Return the error for the first line that a failed qemu-img has printed. Only its words tell the causes apart."""
     if "allocate" in reason:
         return BadImage(f"reading it takes more than {MEMORY_BYTES_MAX >> 30} GiB of memory; {_FLATTEN}")
     if "while writing" in reason:

@@ -128,7 +128,12 @@ def _expand(file: Reader, compression: str, window_log_max: int) -> Iterator[byt
         try:
             yield frame.decompress(given, CHUNK_BYTES)
         except (OSError, lzma.LZMAError, zstd.ZstdError) as error:
-            if "memory" in str(error):
+            if _needs_more_memory(error):
                 raise BadFile(f"{file.name} takes too much memory to decompress here; decompress it first") from None
             raise BadFrame(error) from None
     file.put_back(frame.unused_data)
+
+
+def _needs_more_memory(error: Exception) -> bool:
+    """Return whether a decompressor has refused a frame for the memory that it needs. It says so only in words."""
+    return "memory" in str(error)

@@ -25,6 +25,8 @@ from typing import Final
 
 MEMORY_BYTES_MAX: Final = 2 << 30
 """The bytes of address space. QEMU's 64 I/O threads reserve a quarter of it for their stacks."""
+SETUP_FAILED: Final = 125
+"""The exit status if the sandbox could not be set up, so that the program was not run. `env` and `chroot` use the same."""
 _ENVIRONMENT: Final = {"MALLOC_ARENA_MAX": "2"}
 """Otherwise each thread reserves 64 MiB."""
 _LIBRARIES: Final = ("/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib", "/nix/store", "/etc/ld.so.cache")
@@ -155,4 +157,5 @@ if __name__ == "__main__":
     try:
         _become(*sys.argv[1:])
     except OSError as error:
-        sys.exit(f"the sandbox cannot be set up: {error}")
+        print(f"the sandbox cannot be set up: {error}", file=sys.stderr)
+        sys.exit(SETUP_FAILED)

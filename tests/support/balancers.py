@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import trio
 import trustme
@@ -16,8 +18,10 @@ def allow_balancers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def report(monkeypatch: pytest.MonkeyPatch, balancer_id: str, status: BalancerStatus, problem: str = "") -> None:
-    """Have a host say that it runs the load balancer."""
-    said = FabricStatus({balancer_id: (problem,)} if problem else {}, {balancer_id: "host"}, {balancer_id: status})
+    """Have a host say that it runs the load balancer, and that it has this problem with it."""
+    said = FabricStatus({}, {balancer_id: "host"}, {balancer_id: status})
+    if problem:
+        said = replace(said, problems={balancer_id: (problem,)}, reporters={problem: "h1"})
     monkeypatch.setattr(balancers, "fabric_status", lambda _: said)
 
 

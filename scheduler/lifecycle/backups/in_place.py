@@ -25,7 +25,7 @@ from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import repository_of
 from scheduler.lifecycle.observed.changes import STATES
-from scheduler.lifecycle.observed.reconcile import LOST
+from scheduler.lifecycle.observed.reconcile import LOST, owner_lost
 from scheduler.lifecycle.observed.store_audit import MISSING
 from scheduler.pools.storage_choice import has_ring_in, storage_of_restored
 from scheduler.records import store
@@ -103,7 +103,7 @@ def _losses(
     restoring = {task.subject: task.id for task in sorted(tasks, key=lambda task: task.id) if _is_in_place(task)}
 
     def is_lost(record: ServerRecord | VolumeRecord) -> bool:
-        has_failed = record.state in (ServerState.ERROR, VolumeState.ERROR) and record.fault.startswith(LOST)
+        has_failed = record.state in (ServerState.ERROR, VolumeState.ERROR) and owner_lost(record)
         has_data = record.state in (*STATES.values(), VolumeState.AVAILABLE, VolumeState.IN_USE)
         return has_failed or record.id in restoring or (has_data and record.id in seen.missing)
 

@@ -19,7 +19,7 @@ from scheduler.drivers.replication import RING
 from scheduler.drivers.stalls import Ending
 from scheduler.lifecycle.health.facts import SUBJECTS_MAX, CloudFacts
 from scheduler.lifecycle.health.report import CloudHealth, Concern, StorageSpace
-from scheduler.lifecycle.observed.reconcile import LOST
+from scheduler.lifecycle.observed.reconcile import owner_lost
 from scheduler.placement.resources import is_full
 from scheduler.pools.safety.words import listed, named
 from scheduler.records.network.balancers import BalancerRecord
@@ -123,7 +123,8 @@ def _cause(facts: CloudFacts, server: ServerRecord, stranded: Mapping[str, str])
     if server.state is ServerState.STOPPED and server.id in facts.other.restarts:
         error = facts.other.restarts[server.id]
         return _Cause("down", "restart", error or "a restart is under way", "see `ringstead task list`")
-    if (server.state is ServerState.ERROR and server.fault.startswith(LOST)) or (link and server.id in link.missing):
+    is_marked_lost = server.state is ServerState.ERROR and owner_lost(server)
+    if is_marked_lost or (link and server.id in link.missing):
         return _Cause("down", "missing", "no host has the VM")
     if link and server.id in link.missing_disks:
         return _Cause("down", "no-disk", "no host has the disk")
@@ -277,7 +278,7 @@ def _of_detached_volumes(facts: CloudFacts) -> Iterator[Concern]:
 
 def _of_lost_volumes(facts: CloudFacts) -> Iterator[Concern]:
     missing = {key for link in facts.links.values() for key in link.missing_disks}
-    if lost := [each for each in facts.records.volumes if each.id in missing or each.fault.startswith(LOST)]:
+    if lost := [each for each in facts.records.volumes if each.id in missing or owner_lost(each)]:
         names = [displayed(each) + facts.of_database(each.id) for each in lost]
         text = f"{named('volume', names, 'has', 'have')} no disk in any pool"
         yield Concern("volumes-lost", "", text, "bring the storage back, or restore a backup, or delete what is lost")

@@ -465,5 +465,8 @@ LOST = "lost: "
 
 
 def owner_lost(owner: ServerRecord | VolumeRecord) -> bool:
-    """Whether it was marked as lost, rather than never built."""
+    """Return whether a server or volume was marked as lost, rather than never built.
+
+    Stored records say so only by the beginning of their fault. No other code may test for it.
+    """
     return owner.fault.startswith(LOST)

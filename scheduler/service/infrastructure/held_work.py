@@ -29,6 +29,7 @@ def held_concerns(connection: Connection) -> list[Concern]:
 
 
 def _held(connection: Connection, table: Table, *more_columns: str) -> Sequence[Row[Any]]:
+    """Return the id, name and project of each held stack or alarm. Stored records say so only by how their reason begins."""
     columns = [table.c[name] for name in ("id", "name", "project", *more_columns)]
     return connection.execute(select(*columns).where(table.c.reason.startswith(HELD)).order_by(table.c.id)).all()
 

@@ -79,7 +79,7 @@ def _details(
     provisioning, problem = Provisioning.ACTIVE, ""
     if problems := fabric.problems.get(record.id):
         provisioning, problem = Provisioning.ERROR, problems[0]
-        if problem.startswith("host ") and not context.sees("host", ""):
+        if problem in fabric.reporters and not context.sees("host", ""):
             problem = HOST_PROBLEM
     elif not host_id:
         provisioning = Provisioning.PENDING_UPDATE if record.updated_s else Provisioning.PENDING_CREATE

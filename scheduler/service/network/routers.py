@@ -11,9 +11,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-import trio
 from sqlalchemy import Connection
 
+from ringstead_common.trio_waiting import polls
 from scheduler.answers.networks import (
     Gateway,
     RouterAddress,
@@ -77,9 +77,11 @@ def _connections(layout: Layout, router: RouterRecord) -> RouterDetails:
 
 
 def _problems_on_hosts(own: Sequence[Port], router_id: str, host: str, status: FabricStatus) -> list[str]:
-    """The router's own, and those that its networks have on its host."""
-    of_networks = (each for key in sorted({port.network.id for port in own}) for each in status.problems.get(key, ()))
-    return [*status.problems.get(router_id, ()), *(each for each in of_networks if each.startswith(f"host {host}:"))]
+    """Return the router's own problems, and those that its networks have on the host named `host`."""
+    problems = list(status.problems.get(router_id, ()))
+    for network_id in sorted({port.network.id for port in own}):
+        problems += [each for each in status.problems.get(network_id, ()) if status.reporters.get(each) == host]
+    return problems
 
 
 def router_reader(context: Context, ids: Collection[str]) -> Callable[[Connection, Layout], dict[str, RouterDetails]]:
@@ -138,11 +140,11 @@ async def change_on_hosts(
 
     router, tools = await context.request(checked), context.tools
     await keeper.apply_for(tools, {router.id})
-    with trio.move_on_after(START_S_MAX):
-        while joins and router.id not in (status := fabric_status(tools.pools)).active:
-            if router.id in status.problems:
+    if joins:
+        async for _ in polls(START_S_MAX, _POLL_S):
+            status = fabric_status(tools.pools)
+            if router.id in status.active or router.id in status.problems:
                 break
-            await trio.sleep(_POLL_S)
     return RouterWork(router, None)
 
 

@@ -172,6 +172,11 @@ def _ports(cache: PoolCache, host: str, network: Record) -> Iterator[tuple[str, 
             )
 
 
+def _names_the_cookie(error: HypervisorError) -> bool:
+    """Return whether the plugin has refused a rule for its cookie. It says so only in words."""
+    return "not a valid cookie" in str(error)
+
+
 def _life(host: Record | None) -> tuple[str, ...]:
     """Return when the host and its toolstack were started (xapi, `dbsync_slave.ml`)."""
     config = mapping(host, "other_config")
@@ -224,11 +229,14 @@ class Traffic:
         return reason
 
     async def probe(self, host: str) -> str:
-        """The plugin has no version call. Every version refuses this rule; one that knows cookies names the cookie."""
+        """Return "" if the host's plugin knows cookies, or else what the host needs.
+
+        The plugin has no version call. Every version refuses this rule; one that knows cookies names the cookie.
+        """
         try:
             await self._call(host, "del-rule", {**_ANY_RULE, "bridge": "xenbr0", "protocol": "tcp", "cookie": "probe"})
         except HypervisorError as error:
-            if "not a valid cookie" in str(error):
+            if _names_the_cookie(error):
                 return ""
             if error.code != "XENAPI_MISSING_PLUGIN" and not error.code.isdecimal():
                 raise

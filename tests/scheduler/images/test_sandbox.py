@@ -71,3 +71,11 @@ def test_qemu_img_is_confined(tmp_path, monkeypatch):
     monkeypatch.setattr(qemu, "INSPECT_S_MAX", 0.0)
     with pytest.raises(BadImage, match="did not finish"):
         qemu.convert(image, "qcow2", tmp_path / "target", lambda done: None)
+
+
+def test_a_failure_to_start_is_not_blamed_on_the_image(tmp_path, monkeypatch):
+    image = tmp_path / "image"
+    image.write_bytes(bytes(1 << 20))
+    monkeypatch.setattr(qemu.shutil, "which", lambda _: str(tmp_path / "bin" / "qemu-img"))
+    with pytest.raises(BadImage, match="qemu-img was not run, because the sandbox cannot be set up"):
+        qemu.convert_vhd(image, 1 << 20, tmp_path / "target", lambda done: None)

@@ -234,12 +234,22 @@ async def _start(host: Host, vm: Vm, common: Cpu | None) -> None:
         try:
             await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
         except Refused as error:
-            if not ring_slots(vm) or '"driver":"nbd"' not in str(error):
+            reason = _nbd_failure(error)
+            if reason is None or not ring_slots(vm):
                 raise
-            # The ring answered a moment ago. QEMU's reason follows its option, which has the export's secret name.
-            reason = str(error).rpartition("}: ")[2]
+            # The ring answered a moment ago.
             raise TryAgain(f"host {host.name} cannot open a disk on the ring: {reason}") from error
     await ports.announce(host, vm)
+
+
+def _nbd_failure(error: Refused) -> str | None:
+    """Return why QEMU could not open an NBD disk, or None if it failed otherwise. It says so only in words.
+
+    The reason follows QEMU's option, which is cut off because it has the export's secret name.
+    """
+    if '"driver":"nbd"' not in str(error):
+        return None
+    return str(error).rpartition("}: ")[2]
 
 
 async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:

@@ -80,10 +80,15 @@ async def _ask(daemon: Libvirt, domain: Domain, command: str, arguments: dict[st
     except Refused as error:
         if error.code == str(libvirt.VIR_ERR_RPC):  # libvirt passes on no text above 4 MiB
             raise Refused(_TOO_MUCH) from None
-        if "Failed to execute child process" in str(error):
+        if _cannot_execute(error):
             raise Refused(f"the guest cannot run {GUEST_PROGRAM}") from None
         raise _Declined(f"the guest agent has declined {command}") from None
     return parse_reply(reply)
+
+
+def _cannot_execute(error: Refused) -> bool:
+    """Return whether the guest agent could not start the program. It says so only in words."""
+    return "Failed to execute child process" in str(error)
 
 
 async def _run(daemon: Libvirt, domain: Domain, given: bytes) -> bytes:

@@ -119,8 +119,13 @@ async def _thaw(host: Host, domain: Domain) -> None:
     try:
         await host.libvirt.call_guest(domain, domain.fsThaw, answer_s=GUEST_S_MAX)
     except HypervisorError as error:
-        if "has been disabled" not in str(error):  # then the guest has not let us freeze it either
+        if not _is_disabled(error):  # if it is, the guest has not let us freeze it either
             raise
+
+
+def _is_disabled(error: HypervisorError) -> bool:
+    """Return whether the guest has disabled the command in its agent. The agent says so only in words."""
+    return "has been disabled" in str(error)
 
 
 async def release_guests(host: Host) -> None:

@@ -101,6 +101,11 @@ async def add_live(running: Running) -> None:
         try:
             await running.libvirt.call(running.domain.checkpointCreateXML, tostring(checkpoint, "unicode"), 0)
         except Refused as error:
-            if "already exists" not in str(error):
+            if not _exists_already(error):
                 raise
         await running.libvirt.call(forget)
+
+
+def _exists_already(error: Refused) -> bool:
+    """Return whether QEMU has refused a bitmap because the layer has it. It says so only in words."""
+    return "already exists" in str(error)

@@ -43,10 +43,13 @@ async def commit(path: Path) -> None:
 
 
 def _failure(errors: bytes) -> HypervisorError:
+    """Return the error for what a failed QEMU tool has printed. Only its words tell the causes apart."""
     text = " ".join(errors.decode(errors="replace").split())[:400]
     if "No space left" in text or "quota exceeded" in text:
         return NextSr(text)
-    return TryAgain(text) if '" lock' in text or "lock byte" in text else Refused(text)
+    if '" lock' in text or "lock byte" in text:
+        return TryAgain(text)
+    return Refused(text)
 
 
 @asynccontextmanager

@@ -27,6 +27,7 @@ from typing import Final
 import structlog
 import trio
 
+from ringstead_common.waiting import Backoff
 from scheduler.drivers.fabric import BalancerStatus, Deliver, Fabric, FabricStatus, PlanSource, Repeat
 from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerState, TryAgain, Unreachable
 from scheduler.drivers.network_plan import NetworkPlan, Peer, difference
@@ -165,12 +166,12 @@ class HostFabric(Fabric):
 
     async def _await_pending(self, recipient: Recipient, since: int, owner_ids: Collection[str]) -> None:
         """Wait until a host that has got the plan has finished these routers and load balancers, or stops answering."""
-        pause_s = PENDING_POLL_S
+        backoff = Backoff(PENDING_POLL_S, PENDING_POLL_S_MAX)
         while recipient.done_at >= since and recipient.is_pending(owner_ids) and not recipient.problem:
-            await trio.sleep(pause_s)
+            await trio.sleep(backoff.next_s())
             if recipient.scope.cancel_called:
                 return
-            asked_at, pause_s = self._wanted.moment(), min(2 * pause_s, PENDING_POLL_S_MAX)
+            asked_at = self._wanted.moment()
             recipient.wake.set()
             await self._await_attempt(recipient, asked_at, math.inf)
 
@@ -427,13 +428,17 @@ class HostFabric(Fabric):
         problems, view = dict(self._wanted.problems), self._hosts.view
         active: dict[str, str] = {}
         balancers: dict[str, BalancerStatus] = {}
+        reporters: dict[str, str] = {}
         # Just after a lease has moved, two statuses can claim it. The later one counts.
         for each in sorted(self._recipients.values(), key=lambda each: each.answered_s):
             if each.problem and not view.is_dead(each.uuid):
                 problems[""] = (*problems.get("", ()), each.problem)
             elif each.status is not None and view.is_live(each.uuid):
                 for key, problem in each.status.problems.items():
-                    problems[key] = (*problems.get(key, ()), f"host {self._name(each.uuid)}: {problem}")
+                    host_name = self._name(each.uuid)
+                    text = f"host {host_name}: {problem}"
+                    problems[key] = (*problems.get(key, ()), text)
+                    reporters[text] = host_name
                 active |= dict.fromkeys(each.status.active, each.uuid)
                 balancers |= each.status.balancers
         known = {uuid: each.status for uuid, each in self._recipients.items() if each.status}
@@ -444,6 +449,7 @@ class HostFabric(Fabric):
             {uuid: each.addresses for uuid, each in known.items()},
             tuple(sorted(self._name(uuid) for uuid, each in known.items() if each.has_node_filter is None)),
             {uuid: self._recipients[uuid].answered_s for uuid in known},
+            reporters,
         )
 
     async def _statuses(self) -> dict[str, NetworkStatus]:

@@ -6,6 +6,7 @@ While the agent is down, UDP therefore keeps the members that it had.
 
 from __future__ import annotations
 
+import math
 import signal
 import socket
 from collections import Counter
@@ -16,6 +17,7 @@ from typing import Final
 import structlog
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.fabric import BalancerStatus
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.network_plan import Balancer, HealthCheck, Member, version_of
@@ -156,13 +158,16 @@ class LoadBalancer:
         self._description = description
 
     async def _await_worker(self, description: str) -> None:
-        """HAProxy keeps its old configuration without a word if it refuses the new one, or is busy with a reload."""
+        """Wait until HAProxy runs the configuration with that description, and ask for the reload again if it does not.
+
+        HAProxy keeps its old configuration without a word if it refuses the new one, or is busy with a reload.
+        """
         with trio.move_on_after(LOAD_S_MAX):
             while True:
                 with trio.move_on_after(POLL_S):
-                    while description not in await self._ask("show info"):  # noqa: ASYNC110 (it sends no notice)
-                        await trio.sleep(0.02)
-                    return
+                    async for _ in polls(math.inf, 0.02):  # it sends no notice
+                        if description in await self._ask("show info"):
+                            return
                 await self._place.namespace.run("haproxy", "-c", "-f", self._daemon.folder / haproxy.CONFIG_FILE)
                 if description not in await self._ask("show info"):
                     self._daemon.send(signal.SIGUSR2)
