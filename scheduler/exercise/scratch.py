@@ -8,8 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-import trio
-
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.checks import Disowned, check_verbs
 from scheduler.drivers.hypervisor import (
     DiskSpec,
@@ -186,12 +185,10 @@ class Scratch:
         if self.guest.image is None:
             raise Skip("needs guest tools (--image)")
         await self.start()
-        with trio.move_on_after(GUEST_S_MAX):
-            while True:
-                guest = self.networking.guests().get(self.server)
-                if guest is not None and guest.tools:
-                    return guest.tools
-                await trio.sleep(0.05)
+        async for _ in polls(GUEST_S_MAX, 0.05):
+            guest = self.networking.guests().get(self.server)
+            if guest is not None and guest.tools:
+                return guest.tools
         raise Problem(
             f"the guest reported no tools within {GUEST_S_MAX:g} s",
             "Give --image an image that has the guest tools installed and boots without a network.",

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from ringstead_common.control_characters import replace_unprintable
 from scheduler.images.formats import BadFile as BadFile
 from scheduler.images.formats import damaged as damaged
 
@@ -84,7 +85,7 @@ def sorted_notes(notes: Iterable[str]) -> dict[str, list[str]]:
 def printable(text: str) -> str:
     """Text from a file, on one short line and without control characters."""
     line = " ".join(text.split())[:_TEXT_CHARACTERS_MAX]
-    return "".join(each if each.isprintable() else "?" for each in line)
+    return replace_unprintable(line, "?")
 
 
 def number(text: str, what: str) -> int:

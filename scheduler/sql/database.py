@@ -20,8 +20,6 @@ may rest on is replicated. That one rule covers answers to clients, calls to poo
 from __future__ import annotations
 
 import sqlite3
-import threading
-import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -34,6 +32,7 @@ import trio
 from sqlalchemy import Connection, Engine, PoolProxiedConnection, create_engine, event, make_url
 from sqlalchemy.exc import DBAPIError
 
+from ringstead_common.waiting import polls
 from scheduler.sql.postgresql import open_postgresql
 from scheduler.sql.serial_thread import SerialThread
 from scheduler.sql.sqlite_reader import SqliteReader
@@ -122,17 +121,17 @@ def _begin_writing(dbapi_connection: PoolProxiedConnection) -> None:
 
 def _prepare_file(connection: SqliteConnection) -> None:
     """Let a new file shrink (`space.py`), and switch the journal. SQLite refuses these at once where it has to wait."""
-    deadline_s = time.monotonic() + LOCK_TIMEOUT_S
-    while True:
+    for _ in polls(LOCK_TIMEOUT_S, LOCK_POLL_S):
         try:
             if connection.execute("PRAGMA page_count").fetchall() == [(0,)]:
                 connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
             connection.execute("PRAGMA journal_mode = WAL")
             return
         except OperationalError as error:
-            if error.sqlite_errorcode != SQLITE_BUSY or time.monotonic() > deadline_s:
+            if error.sqlite_errorcode != SQLITE_BUSY:
                 raise
-        threading.Event().wait(LOCK_POLL_S)
+            failure = error
+    raise failure
 
 
 class Database:

@@ -28,6 +28,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Generic, TypeVar
 
+from ringstead_common import waiting
 from scheduler.records.types import TaskRecord, TaskState
 
 A = TypeVar("A")
@@ -166,8 +167,8 @@ def cancel(task: TaskRecord, now_s: float) -> TaskRecord:
 
 
 def backoff_s(attempt: int) -> float:
-    """How long to wait after that many attempts: doubling, up to a minute."""
-    return min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(attempt, 16))
+    """Return how long to wait after attempt number `attempt`, counted from 0. It doubles, up to a minute."""
+    return waiting.backoff_s(attempt + 1, BACKOFF_FIRST_S, BACKOFF_MAX_S)
 
 
 def postpone(task: TaskRecord, reason: str, now_s: float, *, refused: bool = False) -> TaskRecord:

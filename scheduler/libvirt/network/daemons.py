@@ -27,6 +27,7 @@ from typing import Final
 import structlog
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.libvirt.network.namespaces import ENVIRONMENT, PROGRAM_S_MAX, ProgramFailed
 from scheduler.libvirt.network.parts import Place
 
@@ -148,11 +149,12 @@ class Daemon:
             gate.write(b"\n")
 
     async def _until_ready(self, program: Program) -> None:
-        with trio.move_on_after(PROGRAM_S_MAX):
-            while self.runs:
-                if program.ready_file.exists():
-                    return
-                await trio.sleep(_POLL_S)
+        """Wait for the program's ready file. If it ends or takes too long, stop it and raise ProgramFailed."""
+        async for _ in polls(PROGRAM_S_MAX, _POLL_S):
+            if not self.runs:
+                break
+            if program.ready_file.exists():
+                return
         await self._stop()
         said = " ".join(self._log_file.read_text(errors="replace").split())[-400:]
         raise ProgramFailed(f"{program.arguments[0]} did not start: {said or 'it gave no reason'}")
@@ -161,10 +163,9 @@ class Daemon:
         if self._record is not None and self._record.runs():
             with suppress(ProcessLookupError):
                 os.killpg(self._record.pid, signal.SIGKILL)
-        with trio.move_on_after(PROGRAM_S_MAX):
-            # An earlier agent's child cannot be waited for.
-            while self.runs or (self._child is not None and self._child.poll() is None):  # noqa: ASYNC110
-                await trio.sleep(_POLL_S)
+        async for _ in polls(PROGRAM_S_MAX, _POLL_S):  # an earlier agent's child cannot be waited for
+            if not self.runs and (self._child is None or self._child.poll() is not None):
+                break
         if self.runs:
             raise ProgramFailed(f"{self.folder.name} does not end")
         self._record = self._child = None

@@ -20,6 +20,7 @@ move as planned failed is asked once more, to wherever there is room; then it is
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
@@ -29,6 +30,7 @@ from typing import Final
 import trio
 from sqlalchemy import Connection, func, select
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import Gone, HypervisorError
 from scheduler.drivers.replication import ring_verbs
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent
@@ -380,8 +382,9 @@ async def await_moves(job: Job) -> Outcome:
         query = select(func.count()).where(table.c.id.in_(children), table.c.state == TaskState.OPEN.value)
         return int(connection.execute(query).scalar_one())
 
-    while await job.tools.database.transact(count):  # noqa: ASYNC110 (another process may be the one that ends them)
-        await trio.sleep(POLL_S)
+    async for _ in polls(math.inf, POLL_S):  # another process may be the one that ends them
+        if not await job.tools.database.transact(count):
+            break
     return Outcome()
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.fencing import is_lost_host
 from scheduler.drivers.hypervisor import (
     NextHost,
@@ -82,12 +83,10 @@ async def switch(job: Job, server: ServerRecord, action: PowerAction, host: str 
 
 async def await_turn(job: Job) -> Outcome:
     """Wait until the servers that return before this one have been started, or could not be."""
-    until_s = trio.current_time() + TURN_S_MAX
-    while await job.tools.database.transact(lambda c: tasks.earlier_restarts(c, job.task)):
-        if trio.current_time() >= until_s:
-            return Outcome(Event.AGAIN, "servers with a lower start order start first")
-        await trio.sleep(TURN_POLL_S)
-    return Outcome()
+    async for _ in polls(TURN_S_MAX, TURN_POLL_S):
+        if not await job.tools.database.transact(lambda c: tasks.earlier_restarts(c, job.task)):
+            return Outcome()
+    return Outcome(Event.AGAIN, "servers with a lower start order start first")
 
 
 async def start_again(job: Job) -> Outcome:

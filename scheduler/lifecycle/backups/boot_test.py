@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 import structlog
 import trio
 
+from ringstead_common.waiting import Backoff
 from scheduler.backups import signs
 from scheduler.backups.manifest import BlockMap, Manifest
 from scheduler.drivers.boot_settings import firmware_of, hardware_of, kind_of, kind_of_pool, restore_boot_settings
@@ -161,7 +162,8 @@ def _spec(job: Job, manifest: Manifest, claim: Claim) -> ServerSpec:
 
 
 async def _await_sign(hypervisor: Hypervisor, server_id: str) -> str:
-    pause_s = 0.1
+    """Wait for a sign that the restored server has booted, and return it. Raises Refused if it has failed to."""
+    backoff = Backoff(0.1, POLL_S_MAX)
     while True:
         vm = await hypervisor.find_server(server_id)
         tools, console = await _poll(hypervisor, server_id)
@@ -170,8 +172,7 @@ async def _await_sign(hypervisor: Hypervisor, server_id: str) -> str:
             raise Refused(f"the restored server did not boot: {failure}")
         if sign := signs.sign_of_life(tools, console):
             return sign
-        await trio.sleep(pause_s)
-        pause_s = min(POLL_S_MAX, pause_s * 2)
+        await trio.sleep(backoff.next_s())
 
 
 def _server_id(job: Job) -> str:

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from ringstead_common.waiting import backoff_s
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.records.types import Restart, ServerRecord, ServerState, TaskRecord, TaskState
 from scheduler.tasks import holds
@@ -119,8 +120,8 @@ def avoided(earlier: Iterable[TaskRecord], now_s: float) -> dict[str, set[str]]:
     """Return, by server id, the target hosts that have failed too recently. `earlier` are failovers, oldest first."""
     counts, found = Counter[tuple[str, str]](), dict[str, set[str]]()
     for task in (task for task in earlier if task.state is TaskState.FAILED):
-        pause_s = min(RETRY_S_MAX, RETRY_S_FIRST * 2 ** min(counts[task.subject, task.data.host], 16))
         counts[task.subject, task.data.host] += 1
+        pause_s = backoff_s(counts[task.subject, task.data.host], RETRY_S_FIRST, RETRY_S_MAX)
         if abs(now_s - task.finished_s) < pause_s:
             found.setdefault(task.subject, set()).add(task.data.host)
     return found

@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from ringstead_common.control_characters import remove_unprintable
 from scheduler.errors import ErrorKind, ServiceError
 
 if TYPE_CHECKING:  # commands import this module, and cryptography takes long to load
@@ -257,4 +258,4 @@ def _domains(certificate: x509.Certificate) -> tuple[str, ...]:
 
 
 def _shown(text: str) -> str:
-    return "".join(filter(str.isprintable, text))[:255]
+    return remove_unprintable(text)[:255]

@@ -14,6 +14,8 @@ import codecs
 import re
 from typing import Final
 
+from ringstead_common.control_characters import remove_unprintable
+
 _SEQUENCE: Final = re.compile(
     r"\x1b(?:\[[ -?]{0,64}[@-~]|[\]PX^_][^\x07\x1b\n]{0,512}(?:\x07|\x1b\\)|[ -/]{0,4}[0-Z\\-~])"
 )
@@ -27,13 +29,9 @@ RESET: Final = "\x1b[m\x1b(B\x0f\x1b>\x1b[4l\x1b[?1l\x1b[?7h\x1b[?25h\x1b[?1047l
 """Takes back the modes that harmless sequences can set, and leaves the cursor where it is."""
 
 
-def _printable(text: str, controls: str) -> str:
-    return text if text.isprintable() else "".join(each for each in text if each.isprintable() or each in controls)
-
-
 def plain_text(data: bytes) -> str:
-    """Printable characters, tabs and line feeds."""
-    text = _printable(_SEQUENCE.sub("", data.decode(errors="replace")), "\t\r\n")
+    """Return a guest's output as text with only printable characters, tabs and line feeds."""
+    text = remove_unprintable(_SEQUENCE.sub("", data.decode(errors="replace")), keep="\t\r\n")
     return "\n".join(line.strip("\r").replace("\r", "\n") for line in text.split("\n"))
 
 
@@ -45,13 +43,16 @@ class TerminalFilter:
         self._held = ""
 
     def feed(self, data: bytes) -> str:
-        """What may be written to a terminal now."""
+        """Take the next piece of the stream, and return what may be written to a terminal now."""
         text = self._held + self._decoder.decode(data)
-        end = unfinished.start() if (unfinished := _UNFINISHED.search(text)) else len(text)
+        unfinished = _UNFINISHED.search(text)
+        end = unfinished.start() if unfinished else len(text)
         self._held = text[end:]
-        text = text[:end]
-        parts = re.split(f"({_SEQUENCE.pattern})", text)
-        return "".join(
-            (part if _HARMLESS.fullmatch(part) else "") if index % 2 else _printable(part, "\a\b\t\n\r\x0e\x0f")
-            for index, part in enumerate(parts)
-        )
+        safe = []
+        for index, part in enumerate(re.split(f"({_SEQUENCE.pattern})", text[:end])):
+            is_sequence = index % 2 == 1
+            if not is_sequence:
+                safe.append(remove_unprintable(part, keep="\a\b\t\n\r\x0e\x0f"))
+            elif _HARMLESS.fullmatch(part):
+                safe.append(part)
+        return "".join(safe)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -9,6 +10,7 @@ from typing import Final
 
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.answers.storage import Replacement, RingUpkeep
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, WrongState
@@ -132,15 +134,14 @@ async def _choose_backup(
 
 async def _await_report(context: Context, disk: DiskFacts, rewritten: Rewritten) -> PoolInventory:
     """Wait until the hosts no longer list what was written. Without this check, the command could repeat for ever."""
-    link, _ = _ring_pool(context)
+    link = _ring_pool(context)[0]
     offsets = {each.offset for each in rewritten.ranges}
     with trio.move_on_after(REPORT_S_MAX):
-        while True:
+        async for _ in polls(math.inf, REPORT_POLL_S):
             inventory = await context.pools.poll(link.record.id, fresh=True)
             now = next((each.replication for each in inventory.disks if each.disk_id == disk.disk_id), None)
             if now is None or offsets.isdisjoint(each.offset for each in now.lost):
                 return inventory
-            await trio.sleep(REPORT_POLL_S)
     raise WrongState(f"disk {disk.name} still lists the written sectors as lost; see `ringstead status`, and try again")
 
 

@@ -34,6 +34,7 @@ from typing import Any, TypeAlias
 import trio
 import XenAPI
 
+from ringstead_common.control_characters import NOT_IN_XML
 from ringstead_common.messages import short
 from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.hypervisor import HypervisorError
@@ -64,7 +65,7 @@ GRACE_S = 1.0
 """What a call gets on top of its deadline before its connection is shut down from outside."""
 ADDRESSES_MAX = 64
 """The addresses of hosts of one pool that are remembered; XenServer's own limit for a pool."""
-UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+UNPRINTABLE = re.compile(NOT_IN_XML)
 
 
 _REPEATABLE = frozenset({"event.from", "event.inject", "SR.scan", "host.list_methods"})

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from ringstead_common.control_characters import replace_unprintable
 from scheduler.drivers.access import OPENSSL_COMMAND
 from scheduler.drivers.hypervisor import Gone, MigrationFailed, NextHost, NextSr, TryAgain, Unreachable, WrongState
 from scheduler.xen.api.errors import (
@@ -145,4 +146,4 @@ def without_secrets(text: str, password: str) -> str:
         edge = "" if len(password) >= 8 else r"\w"
         text = re.sub(rf"(?<![\0{edge}]){re.escape(password)}(?![\0{edge}])", "***", text)
     text = _LABELLED.sub(lambda found: f"{found[1] or ''}***", _REFERENCE.sub("OpaqueRef:***", text))
-    return "".join(each if each.isprintable() else "?" for each in " ".join(text.split()))[:_TEXT_CHARS_MAX]
+    return replace_unprintable(" ".join(text.split()), "?")[:_TEXT_CHARS_MAX]

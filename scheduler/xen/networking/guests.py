@@ -8,6 +8,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
+from ringstead_common.control_characters import replace_unprintable
 from scheduler.drivers.networking import GuestDisk, GuestFacts, NicFacts
 from scheduler.xen.networking.nics import vifs_of
 from scheduler.xen.pool.cache import PoolCache
@@ -61,7 +62,7 @@ def _disk(cache: PoolCache, vbd: Record) -> GuestDisk:
 
 
 def _printable(written: str, length_max: int) -> str:
-    return "".join(each if each.isprintable() else "?" for each in written[:length_max])
+    return replace_unprintable(written[:length_max], "?")
 
 
 def _started_s(metrics: Record) -> float:

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-import trio
-
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, Unreachable, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import PoolSession
@@ -174,17 +173,19 @@ class Context:
         raise problem
 
     async def quiet(self, class_name: str, ref: str) -> Record:
-        """An object's record once nothing is going on with it (or after QUIET_S_MAX). Raises Gone, Unreachable."""
-        deadline = trio.current_time() + QUIET_S_MAX
-        while True:
+        """Return an object's record once nothing is going on with it, or after QUIET_S_MAX. Raises Gone, Unreachable."""
+        async for _ in polls(QUIET_S_MAX, QUIET_POLL_S):
+            failure = None
             try:
                 record: Record = await self.call(f"{class_name}.get_record", ref)
-                if not record.get("current_operations") or trio.current_time() > deadline:
-                    return record
-            except Unreachable:
-                if trio.current_time() > deadline:
-                    raise
-            await trio.sleep(QUIET_POLL_S)
+            except Unreachable as error:
+                failure = error
+            else:
+                if not record.get("current_operations"):
+                    break
+        if failure is not None:
+            raise failure
+        return record
 
     async def put_tags(self, class_name: str, ref: str, wanted: dict[str, str], *, drop: tuple[str, ...] = ()) -> None:
         """Write tags into an `other_config`, leaving what other tools keep there. Writes nothing that is there

@@ -34,6 +34,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from ringstead_common.waiting import Backoff
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Unreachable
 from scheduler.xen.api.connection import HostConnection
 from scheduler.xen.api.errors import CertificateRefused, EventsLost, NoAnswer, PoolUnreachable
@@ -301,13 +302,14 @@ class Follower:
 
     async def _follow(self, task_status: trio.TaskStatus[None]) -> None:
         worker: Worker | None = None
-        wait_s, started = RETRY_S_MIN, False
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        started = False
         try:
             while True:
                 try:
                     worker = await self._wait_for_changes(worker)
                     self.trouble = None
-                    wait_s = RETRY_S_MIN
+                    backoff.reset()
                 except EventsLost:
                     self._forget()
                 except HypervisorError as error:
@@ -322,9 +324,8 @@ class Follower:
                 if worker is not None:
                     worker = await self._learn_of_master(worker)
                 if self.trouble is not None:
-                    with trio.move_on_after(wait_s) as self._pause:
+                    with trio.move_on_after(backoff.next_s()) as self._pause:
                         await trio.sleep_forever()
-                    wait_s = min(wait_s * 2, RETRY_S_MAX)
         finally:
             self._poll = None
             if worker is not None:

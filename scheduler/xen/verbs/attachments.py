@@ -16,8 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 
-import trio
-
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import AttachedDisk, Gone, HypervisorError, NextSr, Refused, TryAgain, WrongState
 from scheduler.xen.api.errors import DetachRejected, NoAnswer
 from scheduler.xen.api.session import Value
@@ -152,24 +151,19 @@ class Attachments:
                 lambda record: record.get("currently_attached") is False,
             )
 
-        deadline = trio.current_time() + DETACH_S_MAX
-        while True:
+        async for _ in polls(DETACH_S_MAX - DETACH_RETRY_S, DETACH_RETRY_S):
             try:
                 await once_tools_run(unplug, self._context.name, "stop the server, then detach the disk")
                 return
             except DetachRejected as error:
-                if trio.current_time() + DETACH_RETRY_S > deadline:
-                    raise TryAgain(
-                        f"pool {self._context.name}: the guest does not release disk {disk_id}; unmount it there",
-                        error.code,
-                    ) from None
+                code = error.code
             except WrongState as error:
                 if error.code in ALREADY:
                     return
                 raise
             except Gone:
                 return
-            await trio.sleep(DETACH_RETRY_S)
+        raise TryAgain(f"pool {self._context.name}: the guest does not release disk {disk_id}; unmount it there", code)
 
     async def _remove(self, vbd: str) -> None:
         try:

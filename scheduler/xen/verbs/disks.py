@@ -12,8 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
-import trio
-
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
@@ -193,26 +192,23 @@ class Disks:
     async def once_released(self, ref: str, act: Callable[[], Awaitable[object]]) -> None:
         """Do what a pool refuses with VDI_IN_USE for some seconds after an export or NBD, while the disk is still in the
         control domain. Raises TryAgain if that lasts, WrongState if a guest has the disk."""
-        deadline = trio.current_time() + RELEASE_S_MAX
-        while True:
+        async for _ in polls(RELEASE_S_MAX - RELEASE_RETRY_S, RELEASE_RETRY_S):
             try:
                 await act()
                 return
             except WrongState as error:
                 if error.code != "VDI_IN_USE" or self.is_in_a_vm(await self._context.now(), ref):
                     raise
-                if trio.current_time() + RELEASE_RETRY_S > deadline:
-                    message = f"pool {self._context.name}: a host is still reading or writing the disk (VDI_IN_USE)"
-                    raise TryAgain(message, error.code) from None
-            await trio.sleep(RELEASE_RETRY_S)
+        message = f"pool {self._context.name}: a host is still reading or writing the disk (VDI_IN_USE)"
+        raise TryAgain(message, "VDI_IN_USE")
 
     async def released(self, disk_id: str) -> Owned:
         """Wait until no control domain has the disk plugged, and return the pool's records. Raises TryAgain.
 
         A control domain keeps a disk for some seconds after an export.
         """
-        context, deadline = self._context, trio.current_time() + RELEASE_S_MAX
-        while True:
+        context = self._context
+        async for _ in polls(RELEASE_S_MAX - RELEASE_RETRY_S, RELEASE_RETRY_S):
             cache = await context.now()
             found = context.find_disk(cache, disk_id)
             holders = (
@@ -220,9 +216,7 @@ class Disks:
             )
             if not any(vm.get("is_control_domain") is True for vm in holders):
                 return cache
-            if trio.current_time() + RELEASE_RETRY_S > deadline:
-                raise TryAgain(f"pool {context.name}: a host is still reading or writing disk {disk_id}", "VDI_IN_USE")
-            await trio.sleep(RELEASE_RETRY_S)
+        raise TryAgain(f"pool {context.name}: a host is still reading or writing disk {disk_id}", "VDI_IN_USE")
 
     def owned_by(self, cache: PoolCache, server_id: str) -> list[str]:
         """The VDIs that go with a server: its own, and their snapshots in its snapshots. Never a volume."""

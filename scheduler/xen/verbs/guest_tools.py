@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-import trio
-
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import WrongState
 
 Result = TypeVar("Result")
@@ -22,18 +21,19 @@ TOOLS_RETRY_S: Final = 1.0
 
 
 async def once_tools_run(act: Callable[[], Awaitable[Result]], pool: str, otherwise: str) -> Result:
-    """Do what needs the guest's tools. `otherwise` is how it goes without them, for people. Raises WrongState."""
-    deadline = trio.current_time() + TOOLS_S_MAX
-    while True:
+    """Do what needs the guest's tools, and try again for a while if the pool has not seen them yet.
+
+    Raises WrongState. Its message offers `otherwise` as the way to do without them.
+    """
+    async for _ in polls(TOOLS_S_MAX - TOOLS_RETRY_S, TOOLS_RETRY_S):
         try:
             return await act()
         except WrongState as error:
             if error.code not in NOT_SEEN:
                 raise
-            if trio.current_time() + TOOLS_RETRY_S > deadline:
-                raise WrongState(
-                    f"pool {pool}: the server's guest tools have not been seen for {TOOLS_S_MAX:.0f} s ({error.code}):"
-                    f" install or start them in the guest, or {otherwise}",
-                    error.code,
-                ) from None
-        await trio.sleep(TOOLS_RETRY_S)
+            code = error.code
+    raise WrongState(
+        f"pool {pool}: the server's guest tools have not been seen for {TOOLS_S_MAX:.0f} s ({code}):"
+        f" install or start them in the guest, or {otherwise}",
+        code,
+    )

@@ -20,6 +20,7 @@ cancelled transfer shuts its connection down and cancels its task.
 from __future__ import annotations
 
 import http.client
+import math
 import ssl
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
@@ -30,6 +31,7 @@ from urllib.parse import urlencode, urlsplit
 
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import HypervisorError, ImageFormat, ImageSource, Progress, Refused, Unreachable
 from scheduler.xen.api.connection import HostConnection
 from scheduler.xen.api.errors import CallFailed, NoAnswer, NotPermitted, failure, without_secrets
@@ -415,13 +417,12 @@ class Transfers:
             return  # it ended by itself; pools clear it away a day later
 
     async def _verdict(self, task: str, what: str, seconds: float) -> None:
-        """What the pool says in the end. Raises what went wrong, or NoAnswer."""
+        """Wait up to `seconds` for a task to succeed. Raises what went wrong, or NoAnswer."""
         with trio.move_on_after(seconds):
             await self._context.follower.ended_task(task, min(EVENT_S_MAX, seconds / 2))
-            while True:
+            async for _ in polls(math.inf, VERDICT_POLL_S):
                 if await self._has_succeeded(task, what):
                     return
-                await trio.sleep(VERDICT_POLL_S)
         raise NoAnswer(f"pool {self._context.name}: {what} did not finish")
 
     async def _has_succeeded(self, task: str, what: str) -> bool:

@@ -21,6 +21,7 @@ from xml.etree.ElementTree import fromstring
 import libvirt
 import trio
 
+from ringstead_common.control_characters import replace_unprintable
 from scheduler.drivers.cpus import GuestCpu
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.agent.connection import Domain
@@ -81,7 +82,7 @@ def _ask_agent(domain: Domain, vm: Vm) -> Guest:
         claimed = ((each["hwaddr"] or "", one["addr"]) for each in interfaces for one in each["addrs"] or ())
         guest = replace(guest, addresses=usable(vm, claimed))
         system = str(domain.guestInfo(libvirt.VIR_DOMAIN_GUEST_INFO_OS).get("os.pretty-name", ""))
-        guest = replace(guest, system="".join(each if each.isprintable() else "?" for each in system[:100]))
+        guest = replace(guest, system=replace_unprintable(system[:100], "?"))
     return guest
 
 

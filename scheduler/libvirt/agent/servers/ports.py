@@ -25,6 +25,7 @@ import libvirt_qemu
 import structlog
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain, Unreachable
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.domain_xml import multiqueue_macs, nic_queues
@@ -124,14 +125,13 @@ async def _makes_multiqueue(host: Host) -> bool:
 
 
 async def _ask_patiently(host: Host, call: Call[A]) -> A:
-    deadline = trio.current_time() + PLUG_S_MAX
-    while True:
+    """Ask the network agent, and again for up to PLUG_S_MAX while it is busy or silent."""
+    async for _ in polls(PLUG_S_MAX, RETRY_S):
         try:
             return await ask(host, call)
-        except (TryAgain, NextHost):
-            if trio.current_time() >= deadline:
-                raise
-        await trio.sleep(RETRY_S)
+        except (TryAgain, NextHost) as error:
+            failure = error
+    raise failure
 
 
 async def unplug(host: Host, vm: Vm) -> None:

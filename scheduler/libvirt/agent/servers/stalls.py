@@ -22,6 +22,7 @@ import libvirt
 import structlog
 import trio
 
+from ringstead_common.waiting import Backoff
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.stalls import Stall, StallReason
 from scheduler.libvirt.agent.connection import Domain, is_stalled
@@ -112,7 +113,9 @@ async def access_of(host: Host, vms: Sequence[Vm], *, fresh: bool) -> dict[str, 
 
 async def _follow(host: Host, server_id: str) -> None:
     """Run until the guest has recovered or stopped."""
-    delay_s, last, since_s = DELAY_S_FIRST, DiskAccess.HELD, 0.0
+    backoff = Backoff(DELAY_S_FIRST, DELAY_S_MAX)
+    last = DiskAccess.HELD
+    since_s = 0.0
     while (domain := await host.domain(vm := host.vms.get(server_id))) is not None:
         access = (await access_of(host, [vm], fresh=False))[server_id]
         if access in (DiskAccess.HELD, DiskAccess.TAKEN):
@@ -126,11 +129,11 @@ async def _follow(host: Host, server_id: str) -> None:
             _show(host, vm, _STALLS[access])
         action = decide(access, trio.current_time() - since_s, is_stalled=stalled)
         if action is GuestAction.RESUME:
+            delay_s = backoff.next_s()
             if delay_s > POLL_S:  # the first attempts only make QEMU connect again
                 _show(host, vm, await _cause(host, vm, domain))
             await _resume(host, vm, domain)
             await trio.sleep(delay_s)
-            delay_s = min(DELAY_S_MAX, 2 * delay_s)
         elif access is DiskAccess.HELD:
             if await _stays_calm(host, domain):
                 return

@@ -26,6 +26,7 @@ from xml.etree.ElementTree import Element, SubElement
 
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError, NextSr, Progress, Refused, SrFacts, TryAgain
 from scheduler.libvirt.agent.files import Unreadable, sync
 from scheduler.libvirt.agent.storage import bitmaps, live, pulls, qemu
@@ -80,14 +81,12 @@ class Directory:
             with self.folder.locked():
                 return work()
 
-        deadline = trio.current_time() + LOCK_S_MAX
-        while True:
+        async for _ in polls(LOCK_S_MAX, _LOCK_RETRY_S):
             try:
                 return await trio.to_thread.run_sync(locked, limiter=self._thread, abandon_on_cancel=abandon)
-            except Locked:
-                if trio.current_time() > deadline:
-                    raise
-            await trio.sleep(_LOCK_RETRY_S)
+            except Locked as error:
+                failure = error
+        raise failure
 
     # --------------------------------------------------------------------------------------------------------- reading
 
@@ -198,13 +197,15 @@ class Directory:
     @asynccontextmanager
     async def merge_lock(self, disk_id: str, wait_s: float = 0.0) -> AsyncIterator[None]:
         """Keep other hosts from opening or merging the layers of a disk and its snapshots. Raises TryAgain."""
-        deadline = trio.current_time() + wait_s
+        deadline_s = trio.current_time() + wait_s
         descriptor = await self.transact(lambda: os.open(self.folder.path / MERGES, os.O_RDWR | os.O_CREAT, 0o660))
         try:
-            while not await trio.to_thread.run_sync(try_lock, descriptor, zlib.crc32(disk_id.encode()) >> 1, 1):
-                if trio.current_time() >= deadline:
-                    raise TryAgain(f"another host is merging the layers of disk {disk_id}")
-                await trio.sleep(_LOCK_RETRY_S)
+            offset = zlib.crc32(disk_id.encode()) >> 1
+            async for _ in polls(deadline_s - trio.current_time(), _LOCK_RETRY_S):
+                if await trio.to_thread.run_sync(try_lock, descriptor, offset, 1):
+                    break
+            else:
+                raise TryAgain(f"another host is merging the layers of disk {disk_id}")
             yield
         finally:
             with trio.CancelScope(shield=True):

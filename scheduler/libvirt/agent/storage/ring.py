@@ -20,8 +20,8 @@ from typing import Final, TypeVar
 from xml.etree.ElementTree import Element, SubElement, fromstring
 
 import libvirt_qemu
-import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, SrFacts, TryAgain, Unreachable
 from scheduler.drivers.replication import RING
 from scheduler.libvirt.agent.connection import Libvirt
@@ -158,14 +158,11 @@ class RingStorage:
         if not await _resize(running, disk.size_bytes):
             return
         await self.call(Reconnect(disk.disk_id))
-        deadline = trio.current_time() + RESIZE_S_MAX
-        while True:
+        async for _ in polls(RESIZE_S_MAX, RESIZE_RETRY_S):
             await renew_connection(running)
             if not (refusal := await _resize(running, disk.size_bytes)):
                 return
-            if trio.current_time() > deadline:
-                raise TryAgain(f"disk {disk.name} has grown, but its guest does not see that yet: {refusal}")
-            await trio.sleep(RESIZE_RETRY_S)
+        raise TryAgain(f"disk {disk.name} has grown, but its guest does not see that yet: {refusal}")
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
         if (found := await self.find(snapshot.disk_id)) is not None:

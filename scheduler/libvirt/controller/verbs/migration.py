@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
@@ -9,6 +10,7 @@ from typing import Final
 
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import (
     HypervisorError,
     Migration,
@@ -106,8 +108,9 @@ class Migrations:
                 await here.call(MoveVm(vm.server_id, move), progress)
         except trio.Cancelled:
             with trio.move_on_after(CANCEL_S_MAX, shield=True), suppress(HypervisorError):
-                while self._is_open(await self._refresh(move), move):  # noqa: ASYNC110
-                    await trio.sleep(POLL_S)
+                async for _ in polls(math.inf, POLL_S):
+                    if not self._is_open(await self._refresh(move), move):
+                        break
             raise
         except HypervisorError:
             await self._refresh(move)

@@ -20,6 +20,7 @@ import structlog
 import trio
 from cattrs.errors import BaseValidationError
 
+from ringstead_common.trio_waiting import polls
 from scheduler.libvirt.agent.files import Unreadable, read_record, write_file, write_record
 from scheduler.libvirt.calls.networks import Identity
 from scheduler.libvirt.network.converge import Switch
@@ -219,9 +220,9 @@ class LeaseRunner:
         self._is_leaving = hand_over
         leases.hurry()
         self.tick()
-        with trio.move_on_after(LEAVE_S_MAX):
-            while not is_done():  # noqa: ASYNC110
-                await trio.sleep(TICK_S / 5)
+        async for _ in polls(LEAVE_S_MAX, TICK_S / 5):
+            if is_done():
+                break
         await self._gates.follow()
         await self._switch.converge()  # always: `_converged` does not show a set-up that is still under way
 

@@ -31,6 +31,7 @@ from typing import Final, Protocol
 import trio
 import xxhash
 
+from ringstead_common.waiting import backoff_s
 from scheduler.drivers.hypervisor import NextSr, Refused, Unreachable
 from scheduler.libvirt.agent.files import Unreadable
 
@@ -147,7 +148,8 @@ class Register:
                     version = await self._write_slot(index, loaded, _with_change(old, index, change_id) + value)
                     if await self._propose(index, promised[index], version):
                         return True
-            await trio.sleep(self._chance.uniform(0, min(BACKOFF_S_MAX, 0.01 * 2**round_count)))
+            longest_s = backoff_s(round_count + 1, 0.01, BACKOFF_S_MAX)
+            await trio.sleep(self._chance.uniform(0, longest_s))
         raise Unreachable(f"too many hosts change the records on {self._lun.name} at once")
 
     async def settle(self) -> None:
