@@ -94,14 +94,17 @@ class Replica:
         )
 
     async def block(self, digest: bytes) -> bytes:
-        """Checked, and still compressed. Raises Damaged."""
+        """Fetch a block and check it. It stays compressed. Raises Damaged."""
         name, check = self._blocks + digest.hex(), partial(_checked_block, digest)
         return await self._first_good(
             self._bucket.versions(name, 2 * BLOCK_BYTES), check, f"block {digest.hex()[:16]} of the backup"
         )
 
     async def survey(self, backup_ids: Iterable[str], progress: Progress, *, verify: bool) -> list[Found]:
-        """`verify` reads each block once. `progress` is told the number of backups that are done."""
+        """Find out for each backup whether it is complete, and whether it is damaged.
+
+        `verify` reads each block once. `progress` is told the number of backups that are done.
+        """
         listed, found, whole = await self._bucket.names(self._blocks), list[Found](), set[bytes]()
         for backup_id in backup_ids:
             record, missing_count, damage = None, 0, ""

@@ -55,7 +55,7 @@ class BackupStore(Protocol):
         ...
 
     async def lock(self, name: str, until_s: float) -> None:
-        """Nobody can delete it before that time. Never shortens a lock."""
+        """Keep anybody from deleting an object before `until_s`. This never shortens a lock."""
         ...
 
     async def delete(self, name: str, confirm: Confirm | None = None) -> bool:
@@ -238,7 +238,7 @@ class Repository:
 
 
 async def stored_backups(store: BackupStore) -> list[tuple[str, str]]:
-    """(source id, backup id) of every manifest."""
+    """Return the source id and backup id of every manifest."""
     return [(name.split("/")[1], name.split("/")[2]) for name in await store.names("manifests/")]
 
 
@@ -268,7 +268,9 @@ def unpack_block(packed: bytes, digest: bytes) -> bytes:
 
 
 async def _ordered(digests: Collection[bytes]) -> list[bytes]:
-    """Sorted, in parts: one sort of a full disk's four million would stop all threads for many seconds."""
+    """Sort the digests in a thread, in parts: one sort of a full disk's four million would stop all threads for many
+    seconds.
+    """
 
     def work() -> list[bytes]:
         parts: list[list[bytes]] = [[] for _ in range(256)]

@@ -106,7 +106,7 @@ def check_reserve(
     come: Sequence[Claim],
     overheads: Overheads = NO_OVERHEADS,
 ) -> None:
-    """Conflict if servers that come or grow leave too little room for the loss of a domain. `held` is from before."""
+    """Raise Conflict if servers that come or grow leave too little room for the loss of a domain. `held` is from before."""
     old, new = ([each.host for each in claims if each.host and each.role is Role.HELD] for claims in (gone, come))
     grows = any(all(now.memory_mib > was.memory_mib or now.vcpus > was.vcpus for was in old) for now in new)
     if grows and without_room(domains, after, held - Counter(old) + Counter(new), overheads):
@@ -221,7 +221,7 @@ def _check_owner(claim: Claim, claims: tuple[Claim, ...]) -> None:
 
 
 def _size(claim: Claim) -> tuple[int, int] | None:
-    """Memory in MiB and vCPUs of a server, None for a volume."""
+    """Return a server's memory in MiB and its vCPUs, or None for a volume."""
     return None if claim.host is None else (claim.host.memory_mib, claim.host.vcpus)
 
 
@@ -266,7 +266,7 @@ def _group_conflict(membership: Membership, message: str) -> Conflict:
 
 
 def _check_company(batch: Batch, view: View) -> None:
-    """same_host_as and different_host_from, for the server of the batch."""
+    """Raise Conflict unless the batch's server obeys `same_host_as` and `different_host_from`."""
     if not batch.same_host_as and not batch.different_host_from:
         return
     for claim in batch.claims:
@@ -314,7 +314,7 @@ def _check_host(after: HostUsage, claim: Claim) -> None:
 
 
 def _check_disk(disk: DiskShare, srs: list[SrUsage]) -> None:
-    """A disk needs room in all its SRs. A minority of its copies may be in closed ones, whose hosts are away."""
+    """Check that a disk has room in all its SRs. A minority of its copies may be in closed ones, whose hosts are away."""
     is_minority = 2 * sum(not usage.limit.is_open for usage in srs) < len(disk.copies)
     for usage in srs:
         _check_sr(usage, may_be_closed=is_minority)
@@ -332,7 +332,7 @@ def _check_sr(after: SrUsage, *, may_be_closed: bool) -> None:
 
 
 def check_project_quota(project: str, quota: Quota, before: ProjectUsage, after: ProjectUsage) -> None:
-    """QuotaExceeded if the project's usage grows beyond a limit."""
+    """Raise QuotaExceeded if the project's usage grows beyond a limit."""
     for each in CLAIMED:
         resource = each.name
         limit, used, wanted = getattr(quota, resource), getattr(before, resource), getattr(after, resource)

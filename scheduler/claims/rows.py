@@ -130,7 +130,7 @@ def parts(ids: Sequence[str]) -> Iterable[Sequence[str]]:
 
 
 def claims_of(rows: Iterable[Row[Any]]) -> list[tuple[Claim, str]]:
-    """(claim, its idempotency key) of rows with a disk each, in the order of owners and roles."""
+    """Join rows, one for each disk, into claims with their idempotency keys. The rows are sorted by owner and role."""
     found: list[tuple[Claim, str]] = []
     last: Row[Any] | None = None
     disks: list[DiskShare] = []
@@ -207,5 +207,5 @@ def project_of(row: Row[Any], default: Quota) -> tuple[Quota, ProjectUsage, int]
 
 
 def asked_digest(batch: Batch) -> bytes:
-    """16 bytes that say what a batch asks for."""
+    """Return a digest of 16 bytes of what a batch asks for."""
     return blake2b(repr(batch.asked).encode(), digest_size=16).digest()

@@ -54,7 +54,7 @@ class BackupVerbs(Protocol):
         ...
 
     def open_snapshot(self, snapshot_id: str) -> AbstractAsyncContextManager[ReadAt]:
-        """Random access to a snapshot."""
+        """Open a snapshot for random access."""
         ...
 
     async def drop_data(self, snapshot_id: str) -> None:
@@ -121,7 +121,7 @@ class SerialVerbs(Protocol):
     """The first serial port of servers. What a guest writes there is untrusted."""
 
     async def connect(self, server_id: str) -> trio.abc.Stream:
-        """Bytes to and from the port. It ends an earlier connection. Raises WrongState if the server does not run."""
+        """Connect to a server's serial port. It ends an earlier connection. Raises WrongState if the server does not run."""
         ...
 
     async def log(self, server_id: str) -> bytes:

@@ -596,7 +596,9 @@ class Hypervisor(Protocol):
         ...
 
     async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:
-        """Permission for another pool (or this one) to send VMs to this host, over that network (empty: management)."""
+        """Return a ticket with which a pool, another or this one, sends VMs to this host over that network (empty:
+        management).
+        """
         ...
 
     async def migrate(

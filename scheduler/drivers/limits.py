@@ -17,7 +17,7 @@ BYTES_PER_S_MIN: Final = 1024
 
 
 def check_disk_limits(iops: int, bytes_per_s: int) -> None:
-    """0 is no limit. Raises RequestError."""
+    """Raise RequestError if a disk's limits are out of range. 0 is no limit."""
     if not 0 <= iops <= RATE_MAX:
         raise RequestError(f"a limit of {iops:,} IOPS is outside 1..{RATE_MAX:,}; 0 is no limit")
     if bytes_per_s and not BYTES_PER_S_MIN <= bytes_per_s <= RATE_MAX:

@@ -78,7 +78,7 @@ def check_range(noun: str, first: int, last: int, *numbers: int) -> None:
 
 
 def version_of(address: str) -> int:
-    """4 or 6, of an address or a CIDR."""
+    """Return the IP version of an address or a CIDR: 4 or 6."""
     return 6 if ":" in address else 4
 
 
@@ -393,7 +393,7 @@ class Router:
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:
-        """The outside one comes first."""
+        """All the router's interfaces. The outside one comes first."""
         return self.inside if self.outside is None else (self.outside, *self.inside)
 
 
@@ -560,12 +560,12 @@ class Change:
     removed: tuple[tuple[str, str], ...] = ()
 
     def __post_init__(self) -> None:
-        """Parts reach a host only in a change, so they are checked here, once."""
+        """Check that each part is under its id. Parts reach a host only in a change, so once is enough."""
         if any(key != part.id for kind in KINDS for key, part in self.changed.parts(kind).items()):
             raise ValueError("a part of the plan is not under its id")
 
     def applied_to(self, plan: NetworkPlan) -> NetworkPlan:
-        """A kind without changes stays the same object."""
+        """Return the plan with this change applied. A kind without changes stays the same object."""
         kinds = {kind: plan.parts(kind) for kind in KINDS}
         for kind in KINDS:
             gone = {key for each, key in self.removed if each == kind}

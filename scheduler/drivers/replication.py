@@ -127,7 +127,7 @@ class RingVerbs(Protocol):
         ...
 
     async def store_settings(self, settings: RingSettings) -> None:
-        """`configure` tells the hosts."""
+        """Save the ring's settings. `configure` tells the hosts."""
         ...
 
     async def configure(

@@ -179,11 +179,14 @@ class StorageVerbs(Protocol):
     """
 
     async def add(self, spec: StorageSpec) -> StorageOutcome:
-        """Refused unless all its hosts that answer reach the same storage. Storage added again keeps its disks."""
+        """Add storage.
+
+        It is refused unless all its hosts that answer reach the same storage. Storage added again keeps its disks.
+        """
         ...
 
     async def change(self, sr: str, change: StorageChange) -> StorageOutcome:
-        """Refused unless the hosts reach the same storage with the new settings."""
+        """Change a storage's settings. It is refused unless the hosts reach the same storage with the new ones."""
         ...
 
     async def remove(self, sr: str) -> StorageOutcome:

@@ -60,7 +60,10 @@ class Traits:
 
 
 def place_by_name(device: str) -> list[str]:
-    """Bus, address and path of a disk whose name fixes them, as on Xen, where disks have no serial number. Else empty."""
+    """Return the bus, address and path of a disk whose name fixes them, or else three empty strings.
+
+    A name does so on Xen, where disks have no serial number.
+    """
     if len(device) != 4 or not device.startswith("xvd"):
         return ["", "", ""]
     return ["xen", f"00{ord(device[3]) - ord('a'):02d}00", f"/dev/{device}"]

@@ -45,7 +45,10 @@ def hardware_verbs(hypervisor: Hypervisor) -> HardwareVerbs:
 
 
 def why_unfit(host: HostFacts, hardware: VirtualHardware, *, needs_choice: bool = False) -> str:
-    """Empty if the host can provide it. With `needs_choice`, plain hardware needs a host that offers a choice, too."""
+    """Return why the host cannot provide this hardware, or "" if it can.
+
+    With `needs_choice`, plain hardware needs a host that offers a choice, too.
+    """
     if not host.machine_types and (needs_choice or not hardware.is_plain):
         if host.hypervisor not in ("kvm", "emulation"):
             return f"host {host.name} does not run QEMU, and only QEMU hosts offer a choice of virtual hardware and CDs"

@@ -83,7 +83,7 @@ def _uuids(inventory: PoolInventory) -> set[str]:
 def _scratch(
     inventory: PoolInventory, runs: Collection[str], unmarked: Collection[str], *, any_network: bool = False
 ) -> dict[str, str]:
-    """Descriptions of the scratch objects, by uuid. Copies with their marks are named too, though they are never removed."""
+    """Describe the scratch objects, by uuid. Copies with their marks are named too, though they are never removed."""
     found = {vm.uuid: "VM" for vm in inventory.vms if vm.server_id or vm.uuid in unmarked}
     for disk in inventory.disks:
         is_marked = disk.disk_id or disk.server_id or disk.snapshot_of or (disk.copy_of and not disk.internal)

@@ -68,7 +68,7 @@ class Content:
 
     @classmethod
     def of(cls, seed: str, size_bytes: int = MIB) -> Content:
-        """Bytes that no other seed gives, and that a BIOS can boot."""
+        """Make a disk's content that no other seed gives, and that a BIOS can boot."""
         return cls(_BOOT_SECTOR + hashlib.shake_128(seed.encode()).digest(size_bytes - len(_BOOT_SECTOR)))
 
     @property

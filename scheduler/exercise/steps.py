@@ -166,6 +166,6 @@ def first_cause(error: Exception) -> Exception:
 
 
 def _origin(error: BaseException) -> str:
-    """Module and line, without the paths of this machine."""
+    """Return the module and line where an error was raised, without the paths of this machine."""
     frames = list(traceback.walk_tb(error.__traceback__))
     return f"{frames[-1][0].f_globals.get('__name__')}:{frames[-1][1]}" if frames else "an unknown place"

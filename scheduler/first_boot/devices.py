@@ -27,7 +27,7 @@ TAG_CHARACTERS_MAX: Final = 60
 
 
 def check_tag(tag: str) -> str:
-    """RequestError. Empty is no tag."""
+    """Check a device's tag, and return it. Empty is no tag. Raises RequestError."""
     if len(tag) > TAG_CHARACTERS_MAX or not tag.isprintable() or {*tag} & {*",/"}:
         raise RequestError(
             f"device tag {short(tag)!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, and no comma or slash"

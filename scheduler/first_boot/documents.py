@@ -68,14 +68,14 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
 
 
 def _yaml(document: object) -> bytes:
-    """Written by libyaml if PyYAML has it, which is several times faster."""
+    """Write a document as YAML, with libyaml if PyYAML has it, which is several times faster."""
     import yaml
 
     return yaml.dump(document, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper)).encode()
 
 
 def _device(device: GuestDevice) -> dict[str, Any]:
-    """Nova writes `none` for a bus or address that it does not know."""
+    """Describe a tagged device as Nova does. Nova writes `none` for a bus or address that it does not know."""
     own: dict[str, Any] = {"type": "disk", "serial": device.key, **({"path": device.path} if device.path else {})}
     if device.is_nic:
         own = {"type": "nic", "mac": device.key, "vf_trusted": False}
@@ -83,7 +83,10 @@ def _device(device: GuestDevice) -> dict[str, Any]:
 
 
 def _vendor_config(password: str, device_aliases: dict[str, str]) -> str:
-    """cloud-init does not read `admin_pass`, so it gets the password as vendor data, which user data can override."""
+    """Return the cloud-config with the password and the devices' aliases.
+
+    cloud-init does not read `admin_pass`, so it gets the password as vendor data, which user data can override.
+    """
     config: dict[str, Any] = {"password": password, "chpasswd": {"expire": False}} if password else {}
     config |= {"device_aliases": device_aliases} if device_aliases else {}
     return "#cloud-config\n" + json.dumps(config, ensure_ascii=False)

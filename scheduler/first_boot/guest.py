@@ -103,6 +103,6 @@ def hostname_for(server_name: str) -> str:
 
 
 def _is_hostname(name: str) -> bool:
-    """The last label is no number, or the name could be taken for an address."""
+    """Return whether this is a valid host name. The last label is no number, or the name could be taken for an address."""
     labels = name.split(".")
     return len(name) <= HOSTNAME_CHARACTERS_MAX and all(map(_LABEL.fullmatch, labels)) and not labels[-1].isdigit()

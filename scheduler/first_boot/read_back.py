@@ -22,7 +22,10 @@ _INSTANCE_ID: Final = re.compile(r"[A-Za-z0-9-]{1,64}")
 
 
 def read_guest(drive: bytes) -> Guest | None:
-    """Instance id, host name, keys and user data; None if they cannot be read. The caller checks the last three."""
+    """Read the instance id, host name, keys and user data from a config drive; None if they cannot be read.
+
+    The caller checks the last three.
+    """
     iso = drive[2 * PARTITION_BYTES : 3 * PARTITION_BYTES]
     try:
         folder = _child(iso, _child(iso, _content(iso, iso[_ROOT_RECORD_AT:]), b"OPENSTACK"), b"LATEST")

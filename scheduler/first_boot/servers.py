@@ -131,7 +131,7 @@ def commit_pending(connection: Connection, server_id: str) -> None:
 
 
 def forget_pending(connection: Connection, server_id: str) -> None:
-    """The server keeps what it has."""
+    """Remove a server's pending first-boot record. The server keeps the one that it has."""
     store.remove(connection, FirstBootRecord, _pending_id(server_id))
 
 

@@ -90,20 +90,26 @@ def _converted(data: bytes) -> tuple[bytes, bytes]:
 
 
 def check_size(data: bytes) -> None:
-    """RequestError."""
+    """Raise RequestError if the user data is too large."""
     if len(data) > USER_DATA_BYTES_MAX:
         raise RequestError(f"user data is larger than {USER_DATA_BYTES_MAX >> 10} KiB; compress it with gzip")
 
 
 def _with_mime_version(message: bytes) -> bytes:
-    """cloud-init takes data for MIME only if this header is in its first 4 KiB."""
+    """Add the header MIME-Version, unless the message has it early enough.
+
+    cloud-init takes data for MIME only if this header is in its first 4 KiB.
+    """
     if b"mime-version:" in message[:4096].lower():
         return message
     return re.sub(rb"(\r?\n)(?=\r?\n)", rb"\1MIME-Version: 1.0\1", message, count=1)
 
 
 def _refuse_base64(text: bytes) -> None:
-    """Most clients encode user data themselves, so a file that is encoded already reaches the guest that way."""
+    """Raise RequestError for user data that is still base64-encoded.
+
+    Most clients encode user data themselves, so a file that is encoded already reaches the guest that way.
+    """
     while (found := _BASE64.match(text)) and len(letters := b"".join(found[1].split())) >= 8:
         text = plain_utf8(b64decode(letters + (b"A==" if len(letters) % 4 == 1 else b"=="))).lstrip()
         if _KNOWN_FORMAT.match(text) or _MULTIPART.match(text) or _is_for_cloud_init(text):
@@ -111,7 +117,10 @@ def _refuse_base64(text: bytes) -> None:
 
 
 def _is_for_cloud_init(text: bytes) -> bool:
-    """Random bytes, such as a decoded token, may begin with `#!` too."""
+    """Return whether the data is printable and has a header of cloud-init's.
+
+    Random bytes, such as a decoded token, may begin with `#!` too.
+    """
     try:
         return bool(_PRINTABLE.match(text)) and with_header_first(text) is not None
     except RequestError:
@@ -139,7 +148,10 @@ def _check_cloud_config(text: bytes) -> None:
 
 
 def _refuse_no_break_space(text: bytes) -> None:
-    """Text from web pages has them. The parser stumbles only lines later."""
+    """Raise RequestError for a no-break space where YAML needs a plain one.
+
+    Text from web pages has them. The parser stumbles only lines later.
+    """
     if found := re.search(rb"(?m)^[ -]*+(?:\w++:)?\xc2\xa0", text):
         line = text.count(b"\n", 0, found.start()) + 1
         raise RequestError(f"user data, line {line}: write a plain space instead of U+00A0 no-break space") from None

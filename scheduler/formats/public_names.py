@@ -13,7 +13,7 @@ _TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
 
 
 def ec2_id(prefix: str, record_id: str) -> str:
-    """Empty for no record."""
+    """Return a record's id in EC2's form, such as `i-` and 17 hex digits. It is empty for no record."""
     return record_id and f"{prefix}-{record_id.replace('-', '')[:17]}"
 
 
@@ -23,12 +23,12 @@ def zone_label(zone: str) -> str:
 
 
 def time_z(time_s: float) -> str:
-    """2026-12-17T00:00:00Z, as servers, images and networks have it. gophercloud rejects the other form."""
+    """Write a time as 2026-12-17T00:00:00Z, as servers, images and networks have it. gophercloud rejects the other form."""
     day, second = divmod(int(time_s), 86_400)
     return f"{_date(day)}T{_TWO_DIGITS[second // 3600]}:{_TWO_DIGITS[second // 60 % 60]}:{_TWO_DIGITS[second % 60]}Z"
 
 
 @lru_cache(4096)
 def _date(day: int) -> str:
-    """`datetime` is slow to format, and a list has thousands of times."""
+    """Return the ISO date of a day since 1970. `datetime` is slow to format, and a list has thousands of times."""
     return datetime.fromtimestamp(day * 86_400, UTC).date().isoformat()

@@ -55,7 +55,7 @@ class Checksum:
         return cls(algorithm, found[2])
 
     def verify(self, path: Path, progress: Callable[[float], None]) -> None:
-        """BadImage if the file has another one."""
+        """Raise BadImage if the file has another checksum."""
         digest, size_bytes = hashlib.new(self.algorithm), path.stat().st_size
         with path.open("rb") as file:
             while piece := file.read(_PIECE_BYTES):

@@ -119,7 +119,9 @@ def check_raw(head: bytes, size_bytes: int) -> bool:
 
 
 def check_declared_raw(head: bytes, size_bytes: int) -> None:
-    """BadImage unless these bytes can be a disk as they are, as those of a hybrid ISO, a data CD or a fixed VHD can."""
+    """Raise BadImage unless these bytes can be a disk as they are, as those of a hybrid ISO, a data CD or a fixed VHD
+    can.
+    """
     found = format_of(head, b"")
     is_cd_only = head.startswith(_EL_TORITO, _ISO_DESCRIPTOR_AT + 2048) and not head.startswith(b"\x55\xaa", 510)
     if found not in ("raw", "iso") or is_cd_only:
@@ -129,7 +131,7 @@ def check_declared_raw(head: bytes, size_bytes: int) -> None:
 
 
 def check_iso(head: bytes, size_bytes: int) -> None:
-    """BadImage if it is shorter than its primary volume descriptor says."""
+    """Raise BadImage if an ISO is shorter than its primary volume descriptor says."""
     if head.startswith(b"\x01CD001", _ISO_DESCRIPTOR_AT):
         blocks, block_bytes = struct.unpack_from("<I44xH", head.ljust(HEAD_BYTES, b"\0"), _ISO_DESCRIPTOR_AT + 80)
         if blocks * block_bytes > size_bytes:

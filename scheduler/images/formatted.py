@@ -107,7 +107,7 @@ def _folder(entries: dict[bytes, int]) -> bytes:
 
 
 def _bitmap(used: int, count: int = _GROUP_BLOCKS) -> bytes:
-    """The first `used` of `count` bits are set, and so is the padding."""
+    """Return a bitmap block in which the first `used` of `count` bits are set, and so is the padding."""
     return ((1 << _GROUP_BLOCKS) - (1 << count) + (1 << used) - 1).to_bytes(_BLOCK, "little")
 
 

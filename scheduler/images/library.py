@@ -18,7 +18,7 @@ class ImageLibrary(Protocol):
     def source(self, image: ImageRecord) -> ImageSource: ...
 
     def part(self, image: ImageRecord, start: int, size_bytes: int) -> ImageSource:
-        """Some of them, from the offset `start`."""
+        """Return a source for `size_bytes` of an image's bytes, from the offset `start`."""
         ...
 
     async def save(self, object_name: str, pieces: AsyncIterator[bytes]) -> tuple[int, str]:

@@ -108,7 +108,10 @@ def _check_qcow2(head: bytes) -> None:
 
 
 def _check_vmdk(head: bytes) -> None:
-    """A file without a capacity of its own is only a descriptor, whatever its signature."""
+    """Raise BadImage unless the VMDK has all its data in this file.
+
+    A file without a capacity of its own is only a descriptor, whatever its signature.
+    """
     signature, capacity, descriptor_sector = struct.unpack_from("<4s8xQ8xQ", head)
     descriptor = head[descriptor_sector * SECTOR_BYTES :].partition(b"\0")[0].lower()
     whole = re.search(rb'createtype\s*=\s*"(monolithicsparse|streamoptimized)"', descriptor)

@@ -62,7 +62,7 @@ class Reader:
         return bytes(self._held[:size_bytes])
 
     def pieces(self, size_bytes: int) -> Iterator[Piece]:
-        """Exactly that many bytes, as they arrive."""
+        """Yield exactly that many bytes, as they arrive. Raises CutShort."""
         while size_bytes > 0:
             if not (piece := self.read(size_bytes)):
                 raise CutShort(self.name)
@@ -70,7 +70,7 @@ class Reader:
             yield piece
 
     def take(self, size_bytes: int) -> Piece:
-        """Exactly that many bytes, in one piece."""
+        """Read exactly that many bytes, in one piece. Raises CutShort."""
         return self.read(size_bytes) if len(self._held) >= size_bytes else b"".join(self.pieces(size_bytes))
 
     def skip_to(self, position: int) -> None:

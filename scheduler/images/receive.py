@@ -141,7 +141,7 @@ async def receive_url(
 async def _receive(
     library: ImageLibrary, name: str, fill: Callable[[Path], Awaitable[str]], declared: str, bytes_max: int
 ) -> Received:
-    """`fill` writes the file, and returns its SHA-512."""
+    """Take in a file, check and convert it, and store it. `fill` writes the file, and returns its SHA-512."""
     with scratch_folder() as folder:
         path = Path(folder, "upload")
         sha512 = await fill(path)

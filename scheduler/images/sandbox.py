@@ -116,7 +116,10 @@ def _restrict_files(rights: dict[str, int]) -> None:
 
 
 def _restrict_calls(seccomp: ctypes.CDLL, more: str = "") -> None:
-    """Other calls fail as on an old kernel, so that libraries fall back: from clone3 to clone, from io_uring to poll."""
+    """Allow only the listed system calls, and those in `more`.
+
+    Other calls fail as on an old kernel, so that libraries fall back: from clone3 to clone, from io_uring to poll.
+    """
     seccomp.seccomp_init.restype = ctypes.c_void_p
     context = ctypes.c_void_p(seccomp.seccomp_init(_FAIL_WITH | errno.ENOSYS))
     rules = [(name, b"") for name in (_CALLS + more).split()]

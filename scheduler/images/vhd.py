@@ -149,7 +149,10 @@ def head_inside(start: bytes) -> bytes:
 
 
 def _check_sums(file: BinaryIO, footer: bytes, header_at: int) -> None:
-    """Pools and converters read the footer's copy at the beginning, so it must say the same."""
+    """Raise BadImage unless a VHD's footers and header are intact.
+
+    Pools and converters read the footer's copy at the beginning, so it must say the same.
+    """
     copy = _at(file, 0, SECTOR_BYTES)
     intact = all(_is_intact(each, VHD_COOKIE, _FOOTER_SUM_AT) for each in (footer, copy))
     if not intact or _FOOTER.unpack_from(footer) != _FOOTER.unpack_from(copy):

@@ -91,7 +91,7 @@ def _members(file: BinaryIO, tell: Callable[[], None]) -> Iterator[Member]:
 
 
 def _objects(document: bytes) -> dict[str, dict[str, Any]]:
-    """Records by class and reference."""
+    """Parse ova.xml into records by class and reference."""
     found: dict[str, dict[str, Any]] = {}
     try:
         check_xml(document, NODES_MAX)

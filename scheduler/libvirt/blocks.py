@@ -42,7 +42,7 @@ async def data_blocks(client: NbdClient) -> list[int]:
 
 
 async def read_block(client: NbdClient, index: int) -> bytes:
-    """A disk's last block may be short."""
+    """Read the block with that index. A disk's last block may be short."""
     return await client.read(index * BLOCK_BYTES, min(BLOCK_BYTES, client.size_bytes - index * BLOCK_BYTES))
 
 

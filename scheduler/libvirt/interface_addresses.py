@@ -21,7 +21,10 @@ _DUMP_REQUEST: Final = 0x301
 
 
 def interface_addresses() -> tuple[str, ...]:
-    """Sorted, and without loopback and link-local addresses, to which nothing is routed. Raises OSError."""
+    """Return this machine's addresses, sorted, without loopback and link-local ones, to which nothing is routed.
+
+    Raises OSError.
+    """
     found = map(ip_address, _dump())
     return tuple(sorted({str(each) for each in found if not each.is_loopback and not each.is_link_local}))
 

@@ -58,7 +58,10 @@ class _Claim(NamedTuple):
 
 class MergedRing:
     def __init__(self, sources: Mapping[str, Source], earlier: MergedRing | None = None) -> None:
-        """`sources` is by host, the oldest first. One that is the same object as in `earlier` is taken for unchanged."""
+        """Merge the hosts' lists and shares.
+
+        `sources` is by host, the oldest first. One that is the same object as in `earlier` is taken for unchanged.
+        """
         self.sources = sources
         self._ranks = {host: rank for rank, host in enumerate(sources)}
         self._lists = {host: each.listed for host, each in sources.items() if each.listed is not None}

@@ -177,7 +177,7 @@ class Vm:
 
     @property
     def chipset(self) -> str:
-        """The chipset is `pc` or `q35`."""
+        """The VM's chipset: `pc` or `q35`."""
         return self.hardware.chipset(self.firmware)
 
     @property
@@ -293,7 +293,7 @@ class Report:
 
 @lru_cache(maxsize=4096)
 def network_uuid(bridge: str) -> str:
-    """Bridges of one name are one network."""
+    """Return the uuid of a bridge's network. Bridges of one name are one network."""
     return str(uuid.uuid5(_NAMESPACE, f"bridge {bridge}"))
 
 
@@ -309,7 +309,10 @@ def device_name(position: int, prefix: str = "vd") -> str:
 
 
 def pci_place(vm: Vm, place: int) -> tuple[int, int]:
-    """Bus and slot of a pluggable device in QEMU: NICs have the first places, then disks. On `q35` each has a root port."""
+    """Return the bus and slot of a pluggable device in QEMU.
+
+    NICs have the first places, then disks. On `q35` each has a root port.
+    """
     return (place + 1, 0) if vm.chipset == "q35" else (0, FIRST_PCI_SLOT + place)
 
 

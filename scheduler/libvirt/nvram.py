@@ -43,7 +43,7 @@ class Nvram:
     tpm: bytes = field(default=b"", repr=False)
 
     def pack(self) -> bytes:
-        """Compressed, with a checksum. Empty if both parts are."""
+        """Encode both parts as one value, compressed and with a checksum. Empty if both parts are."""
         if self.tpm:
             return _WITH_TPM + zlib.compress(_LENGTH.pack(len(self.tpm)) + self.tpm + self.variables, 1)
         return self.variables and zlib.compress(self.variables, 1)

@@ -49,7 +49,10 @@ def worst(disks: Collection[DiskAccess]) -> DiskAccess:
 
 
 def decide(access: DiskAccess, lasted_s: float, *, is_stalled: bool) -> GuestAction:
-    """`access` has been the same for `lasted_s`. `is_stalled`: the host or QEMU has paused the guest, and not its user."""
+    """Decide whether to pause, resume or destroy a guest.
+
+    `access` has been the same for `lasted_s`. `is_stalled`: the host or QEMU has paused the guest, and not its user.
+    """
     if access is DiskAccess.TAKEN:
         return GuestAction.DESTROY
     if access is DiskAccess.HELD:

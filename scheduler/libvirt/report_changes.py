@@ -83,7 +83,7 @@ class Reporter:
     """Answers `DescribeChanges` for one host, to any number of callers."""
 
     def __init__(self, run: str) -> None:
-        """`run` differs for each start of the agent."""
+        """Begin with no changes. `run` differs for each start of the agent."""
         self._run = run
         self._vms = ChangeLog[str, VmReport]()
         self._disks = ChangeLog[tuple[str, str], tuple[str, Disk]]()

@@ -149,7 +149,7 @@ class View:
     """The VMs and disks of `owner`, each once."""
 
     def __init__(self, owner: str, seen: Iterable[Seen], earlier: View | None = None) -> None:
-        """Whatever is the same object as in `earlier` is taken over from it."""
+        """Add up the hosts' reports. Whatever is the same object as in `earlier` is taken over from it."""
         self.owner = owner
         seen = _with_unfit_hosts_marked(list(seen))
         self.hosts = {each.report.host.uuid: each for each in sorted(seen, key=lambda each: each.order)}
@@ -397,7 +397,7 @@ class View:
         )
 
     def disk_facts(self, disk: Disk) -> DiskFacts:
-        """Another owner's disk, and a copy that is not the disk, only take room."""
+        """Return a disk's facts for the inventory. Another owner's disk, and a copy that is not the disk, only take room."""
         facts = DiskFacts(
             disk.uuid,
             disk.sr,

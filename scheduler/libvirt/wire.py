@@ -111,14 +111,14 @@ class Frames:
         self._sending = trio.Lock()
 
     async def send(self, kind: FrameKind, body: bytes = b"") -> None:
-        """Several tasks may send."""
+        """Send one frame. Several tasks may send."""
         async with self._sending:
             await self.stream.send_all(_HEAD.pack(kind, len(body)) + body[:PIECE_BYTES])
             for start in range(PIECE_BYTES, len(body), PIECE_BYTES):  # TLS would copy all of it, for each host
                 await self.stream.send_all(body[start : start + PIECE_BYTES])
 
     async def send_data(self, data: bytes) -> None:
-        """The data may have any length."""
+        """Send data of any length, as DATA frames."""
         for start in range(0, len(data), PIECE_BYTES):
             await self.send(FrameKind.DATA, data[start : start + PIECE_BYTES])
 
@@ -129,7 +129,7 @@ class Frames:
         return kind, await self.read(length)
 
     async def read(self, length: int) -> bytes:
-        """Exactly that many bytes."""
+        """Read exactly that many bytes."""
         pieces = []
         while length:
             if not (piece := await self.stream.receive_some(length)):
@@ -179,14 +179,14 @@ def is_unknown_call(error: HypervisorError, call: Call[Any]) -> bool:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """`HOST:PORT` or `[IPV6]:PORT`. Raises ValueError."""
+    """Split `HOST:PORT` or `[IPV6]:PORT` into host and port. Raises ValueError."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 @contextmanager
 def first_error() -> Iterator[None]:
-    """Around a nursery: raise the error of its first failed task as it is."""
+    """Raise the first error of an exception group as it is. Put it around a nursery."""
     try:
         yield
     except BaseExceptionGroup as group:
@@ -399,7 +399,10 @@ def _untie(stream: trio.abc.Stream) -> None:
 
 
 async def _upload(pieces: AsyncIterable[bytes], stream: trio.abc.Stream) -> None:
-    """A broken connection is left for the reader to report: the agent may have said why it closed."""
+    """Send these pieces as DATA frames, and then END.
+
+    A broken connection is left for the reader to report: the agent may have said why it closed.
+    """
     frames = Frames(stream)
     async for piece in pieces:
         try:

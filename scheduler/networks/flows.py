@@ -100,13 +100,13 @@ def network_flows(addresses: Collection[str], unfiltered_macs: Collection[str]) 
 
 
 def check_enforceable(rules: Iterable[RuleRecord]) -> None:
-    """Unenforceable unless one NIC can have all these rules."""
+    """Raise Unenforceable unless one NIC can have all these rules."""
     if reason := _reduced(tuple(rules))[1]:
         raise Unenforceable(reason)
 
 
 def enforceable_rules(rules: tuple[RuleRecord, ...]) -> tuple[RuleRecord, ...]:
-    """Rules that `compile_flows` accepts and that allow the same. If there are none, they allow less."""
+    """Return rules that `compile_flows` accepts and that allow the same. If there are none, they allow less."""
     kept, reason = _reduced(rules)
     return _reduced(tuple(rule for rule in rules if not _obstacle(rule)))[0] if reason else kept
 

@@ -24,7 +24,7 @@ class HostsFull(SchedulerError):
 
 
 def check_parts(connection: Connection, project: str) -> None:
-    """QuotaExceeded if the project's load balancers have too many parts together."""
+    """Raise QuotaExceeded if the project's load balancers have too many parts together."""
     usual = COUNTED["load_balancers"].default or 1
     limit = PARTS_MAX * max(usual, quotas.limits_of(connection, project).get("load_balancers", 0)) // usual
     balancers, listeners = store.TABLES[BalancerRecord].c, store.TABLES[ListenerRecord].c
@@ -41,7 +41,7 @@ def check_parts(connection: Connection, project: str) -> None:
 
 
 def check_leases(connection: Connection, host_count: int) -> None:
-    """HostsFull unless the hosts could run all routers and load balancers after the loss of one host."""
+    """Raise HostsFull unless the hosts could run all routers and load balancers after the loss of one host."""
     limit = LEASES_PER_HOST * max(1, host_count - 1)
     if store.count_of(connection, RouterRecord, on_hosts=True) + store.count_of(connection, BalancerRecord) > limit:
         raise HostsFull(

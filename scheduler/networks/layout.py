@@ -135,7 +135,7 @@ class Layout:
         return [port for port in self.ports.get(router_id, ()) if port.network.id != external]
 
     def translations(self, router_id: str) -> dict[str, str]:
-        """Floating address -> fixed address, for one router."""
+        """Map each floating address of one router to its fixed address."""
         return {
             floating.name: port.target_of(floating)
             for port in self.all_ports()
@@ -225,13 +225,13 @@ def _joined(connection: Connection, records: Iterable[PortRecord]) -> list[Port]
 
 
 def read_own_layout(connection: Connection, server_id: str) -> Layout:
-    """Enough of the layout to show one server: its ports, and whether it is a router."""
+    """Read enough of the layout to show one server: its ports, and whether it is a router."""
     router = store.find(connection, RouterRecord, server_id)
     return Layout({server_id: read_ports(connection, server_id)}, {}, {server_id: router} if router else {})
 
 
 def read_router_layout(connection: Connection, router_id: str, floating: Sequence[FloatingIpRecord] = ()) -> Layout:
-    """Enough of the layout to show one router, and these floating addresses of it."""
+    """Read enough of the layout to show one router, and these floating addresses of it."""
     lock(connection)
     if (router := store.find(connection, RouterRecord, router_id)) is None:
         return Layout({}, {}, {})
@@ -248,7 +248,7 @@ def read_router_layout(connection: Connection, router_id: str, floating: Sequenc
 
 
 def read_layout_for(connection: Connection, server_id: str) -> Layout:
-    """Enough of the layout for one server's NICs."""
+    """Read enough of the layout for one server's NICs."""
     own = read_own_layout(connection, server_id)
     return read_layout(connection) if own.depends_on_others else own
 

@@ -73,7 +73,10 @@ def read_nodes(connection: Connection) -> Nodes:
 
 
 def read_policy(connection: Connection) -> PortPolicy:
-    """A cloud of release 0.3 or earlier has none stored, and is not restricted."""
+    """Read which of the nodes' ports guests may reach.
+
+    A cloud of release 0.3 or earlier has none stored, and is not restricted.
+    """
     plain = json.loads(read_note(connection, _NO_POOL, _POLICY) or "{}")
     return PortPolicy(plain.get("restricted", False), tuple(PortRange(**each) for each in plain.get("allowed", ())))
 
@@ -85,7 +88,7 @@ def write(connection: Connection, value: Nodes | PortPolicy) -> None:
 
 
 def parse_ports(text: str) -> PortRange:
-    """Such as `22`, `53/udp` or `9000-9100/tcp`. RequestError."""
+    """Parse a range of ports such as `22`, `53/udp` or `9000-9100/tcp`. Raises RequestError."""
     found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp))?", text.strip().lower())
     if not found or not 1 <= int(found[1]) <= int(found[2] or found[1]) <= 65535:
         raise RequestError(f"{short(text)!r} is not a port from 1 to 65535; write it like 53/udp or 9000-9100/tcp")

@@ -132,7 +132,9 @@ def add_nics(
     *,
     id_: str = "",
 ) -> list[PortRecord]:
-    """Ports with addresses. The security groups go to the new ones whose network has that protection.
+    """Give a server a port with addresses for each of these NICs.
+
+    The security groups go to the new ones whose network has that protection.
 
     `id_` is for the port of a single NIC.
     """
@@ -227,13 +229,15 @@ def checked_groups(
 
 
 def check_group_count(connection: Connection, group_ids: Sequence[str]) -> None:
-    """RequestError if they are too many for one port."""
+    """Raise RequestError if these security groups are too many for one port."""
     if len(group_ids) > GROUPS_MAX and xcp_limits.pool_kinds(connection).has_libvirt:
         raise RequestError(f"a port is in at most {GROUPS_MAX} security groups; merge their rules")
 
 
 def check_groups(connection: Connection, group_ids: Iterable[str]) -> None:
-    """Unenforceable if the cluster has only XCP-ng pools, and one NIC there cannot have the rules of all these groups."""
+    """Raise Unenforceable if the cluster has only XCP-ng pools, and one NIC there cannot have the rules of all these
+    groups.
+    """
     if not xcp_limits.pool_kinds(connection).has_libvirt and (
         reason := xcp_limits.groups_obstacle(connection, group_ids)
     ):
@@ -276,7 +280,10 @@ def add_standalone_port(
 
 
 def _free_mac(connection: Connection, written: str) -> str:
-    """Hosts name a port's devices after its MAC, so it is unique in the cluster and not just on its network."""
+    """Parse a MAC, and check that it is free.
+
+    Hosts name a port's devices after its MAC, so it is unique in the cluster and not just on its network.
+    """
     mac = parse_mac(written)
     check_mac_free(mac, is_taken=bool(store.count_of(connection, PortRecord, mac=mac)))
     return mac
@@ -333,7 +340,7 @@ def no_such_subnet(network: NetworkRecord, name: str) -> RequestError:
 
 
 def check_addresses(connection: Connection, network_name: str, project: str, addresses: Iterable[str]) -> None:
-    """RequestError for a fixed address on another project's network that lies outside the range of its subnet.
+    """Raise RequestError for a fixed address on another project's network that lies outside the range of its subnet.
 
     The owner keeps those for machines that Ringstead does not know. The operator may still give them out.
     """

@@ -62,7 +62,7 @@ class NewRule:
 
 
 def default_rules(default_group_id: str = "") -> list[NewRule]:
-    """Neutron's rules of a new group: all egress. The default group's members also reach each other."""
+    """Return Neutron's rules of a new group: all egress. The default group's members also reach each other."""
     rules = [NewRule(Direction.EGRESS, "any", ip_version=version) for version in EVERYWHERE]
     if default_group_id:
         rules += [NewRule(protocol="any", remote_group=default_group_id, ip_version=version) for version in EVERYWHERE]
@@ -134,7 +134,7 @@ def meaning(rule: RuleRecord) -> Hashable:
 
 
 def traffic_text(rule: RuleRecord) -> str:
-    """Such as `tcp 80-88`, `icmp type 8` or `IPv6 any`."""
+    """Describe a rule's traffic in words such as `tcp 80-88`, `icmp type 8` or `IPv6 any`."""
     words = ["IPv6"] if rule.ip_version == 6 else []
     words.append(f"protocol {rule.protocol}" if rule.protocol.isdigit() else rule.protocol)
     words += ["-".join(map(str, sorted({rule.port_min, rule.port_max})))] if rule.port_min else []

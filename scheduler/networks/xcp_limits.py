@@ -66,7 +66,7 @@ def pool_kinds(connection: Connection) -> PoolKinds:
 
 
 def check_stateful(connection: Connection, wanted: bool | None) -> None:
-    """RequestError if a new security group is asked to be what it cannot be on all hosts."""
+    """Raise RequestError if a new security group is asked to be what it cannot be on all hosts."""
     if wanted not in (None, pool_kinds(connection).is_libvirt_only):
         reason = "XCP-ng keeps no connection state" if wanted else "libvirt hosts track all connections"
         raise RequestError(f"{reason}; leave out whether the group is stateful")
@@ -85,7 +85,10 @@ def bound_ports(connection: Connection, ports: Iterable[PortRecord]) -> list[tup
 
 
 def check_ports(connection: Connection, ports: Iterable[PortRecord]) -> None:
-    """Unenforceable if one of these is bound, and XCP-ng cannot enforce it. The caller holds the networking lock."""
+    """Raise Unenforceable if one of these ports is bound, and XCP-ng cannot enforce it.
+
+    The caller holds the networking lock.
+    """
     for port, whose in bound_ports(connection, ports):
         if reason := port_obstacle(connection, port, in_server=bool(port.server_id)):
             raise Unenforceable(whose + reason)

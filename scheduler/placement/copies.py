@@ -50,7 +50,10 @@ def wants_ring(inventory: Inventory, disk: Disk) -> bool:
 
 
 def goes_on_ring(inventory: Inventory, host_index: int, disk: Disk) -> bool:
-    """`wants_ring` on one host. The default does not apply to hosts that can never use the ring, such as Xen's."""
+    """Return whether a disk goes on the ring on this host; see `wants_ring`.
+
+    The default does not apply to hosts that can never use the ring, such as Xen's.
+    """
     if not wants_ring(inventory, disk):
         return False
     in_reach = (inventory.srs[index] for index in inventory.in_reach(host_index))
@@ -64,7 +67,9 @@ def assign_copies(
     beside: Collection[str] = (),
     taken: Mapping[str, int] = _NOTHING_TAKEN,
 ) -> list[DiskPlacement]:
-    """Stores for each disk: the same for all if they fit together. NoValidSr with the reason and a remedy.
+    """Choose the stores for each disk: the same for all if they fit together.
+
+    Raises NoValidSr with the reason and a remedy.
 
     `beside` are the stores of the server's other disks, and `taken` the bytes by SR that its disks off the ring need.
     """

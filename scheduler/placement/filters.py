@@ -29,7 +29,7 @@ MIB = 1 << 20
 
 
 def steps(inventory: Inventory, request: ServerRequest) -> Iterator[tuple[str, Mask]]:
-    """(what is in the way of those that do not pass, hosts that pass), in the order in which they are asked.
+    """Yield each filter in its order: the word for what is in the way of hosts that fail it, and the hosts that pass.
 
     The first step's word is empty: `words_in_the_way` says it. A mask may be kept elsewhere: don't change it.
     """
@@ -103,7 +103,7 @@ def kinds_in_the_way(inventory: Inventory, request: ServerRequest) -> list[str |
 
 
 def sentence(inventory: Inventory, request: ServerRequest, index: int, kind: str) -> tuple[str, str]:
-    """(the word, the sentence) for a host that the step of that word turns down."""
+    """Return the word and the sentence for a host that the step of that word turns down."""
     host = inventory.hosts[index]
     flavor = request.flavor
     if not kind:

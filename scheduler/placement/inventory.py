@@ -151,7 +151,10 @@ class Inventory:
             self.members.note(claim, present=False)
 
     def refresh(self, hosts: Iterable[HostUsage] = (), srs: Iterable[SrUsage] = ()) -> None:
-        """Limits and usage of these, as the claims have them. Those that are not in the inventory are passed over."""
+        """Set the limits and usage of these hosts and SRs, as the claims have them.
+
+        Those that are not in the inventory are passed over.
+        """
         for host in hosts:
             index = self.host_index.get(host.limit.host_id)
             if index is not None:
@@ -194,7 +197,7 @@ class Inventory:
                 self._set_largest(self.sr_index[name])
 
     def update_host(self, host: Host) -> None:
-        """Another state or size of a host that is there, on the same device and SRs. InventoryError if it can't be."""
+        """Change the state or size of a known host. Raises InventoryError unless it is on the same device and SRs."""
         index = self._index_of_host(host.host_id)
         if host.device != self.hosts[index].device:
             raise InventoryError(f"host {host.host_id} has another place in the ring: make a new inventory")
@@ -208,7 +211,7 @@ class Inventory:
         self._masks.clear()
 
     def update_sr(self, sr: Sr) -> None:
-        """Another state or size of an SR that is there, reached by the same hosts. InventoryError if not."""
+        """Change the state or size of a known SR. Raises InventoryError unless the same hosts reach it."""
         index = self.sr_index.get(sr.sr_id)
         if index is None:
             raise InventoryError(f"SR {sr.sr_id} is not in the inventory")
@@ -227,7 +230,10 @@ class Inventory:
             self._set_largest(index)
 
     def set_failures(self, counts: Mapping[str, int]) -> None:
-        """Recent failed builds by host id; hosts that are not named have none. What is recent the caller decides."""
+        """Set the counts of recent failed builds, by host id.
+
+        Hosts that are not named have none; the caller decides what is recent.
+        """
         self.failures = {
             self.host_index[host_id]: count for host_id, count in counts.items() if count and host_id in self.host_index
         }
@@ -294,7 +300,7 @@ class Inventory:
         return found
 
     def ring_hosts(self, number: int, zone: Zone | None, start: int) -> Indexes:
-        """Up to RING_POSITIONS hosts of a walk, from place `start` on, after its end from its beginning.
+        """Return up to RING_POSITIONS hosts of a walk, from place `start` on, after its end from its beginning.
 
         Of a zone's hosts alone, if one is given.
         """
@@ -335,7 +341,7 @@ class Inventory:
         return max(1 - int(self.memory_free[host_index]) / memory, 1 - int(self.vcpus_free[host_index]) / vcpus)
 
     def check(self) -> None:
-        """AssertionError unless what was kept up to date is what one would compute now."""
+        """Raise AssertionError unless what was kept up to date is what one would compute now."""
         for index in range(len(self.hosts)):
             kept = self.room[index]
             self._set_room(index)

@@ -84,7 +84,7 @@ class Members:
                 self.count_by_host[host_id] += step
 
     def note(self, claim: Claim, *, present: bool) -> None:
-        """A claim is there, or is no more. Claims of volumes are passed over."""
+        """Note that a claim is there, or is no more. Claims of volumes are passed over."""
         if claim.host is None:
             return
         host_id = claim.host.host_id if present else None
@@ -112,7 +112,7 @@ class Members:
 
 
 def hosts_open_to(policy: Policy, others: Mapping[str, Member]) -> tuple[set[str] | None, set[str]]:
-    """(the only hosts that a further member may be on, or None for any; the hosts that it must not be on).
+    """Return the only hosts that a further member may be on (None for any), and the hosts that it must not be on.
 
     While a member of an affinity group moves there is no such host: the move may end either way.
     """

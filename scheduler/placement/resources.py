@@ -41,7 +41,7 @@ SR_BYTES_MAX = 1 << 60
 
 
 def zone_name(zone: Zone) -> str:
-    """`r1z2` for (1, 2)."""
+    """Return a zone's name: `r1z2` for (1, 2)."""
     return tier_name(zone)
 
 

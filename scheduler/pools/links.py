@@ -513,8 +513,10 @@ def networks_between(
     names_here: Mapping[str, str] = MappingProxyType({}),
     names_there: Mapping[str, str] = MappingProxyType({}),
 ) -> dict[str, str]:
-    """Uuid over here -> uuid over there of each network that both pools have: of the same name, or of the one that an
-    operator has given it in a pool (`names_here`, `names_there`), which may be a uuid.
+    """Map the source's uuid to the target's for each network that both pools have.
+
+    They have it under the same name, or under the one that an operator has given it in a pool (`names_here`,
+    `names_there`), which may be a uuid.
 
     Bridges say nothing: each pool counts its own. Neither does a name that several networks over there have.
     """

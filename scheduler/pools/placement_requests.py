@@ -30,7 +30,7 @@ _ZONE = re.compile(r"(?:r([0-9]{1,5}))?z([0-9]{1,5})")
 
 
 def parse_zone(text: str) -> Zone | None:
-    """`r1z2`, or `z2` for region 1; None for an empty text. RequestError."""
+    """Parse `r1z2`, or `z2` for region 1; None for an empty text. Raises RequestError."""
     if not text:
         return None
     match = _ZONE.fullmatch(text)

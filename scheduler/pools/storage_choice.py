@@ -40,7 +40,7 @@ def read_default(connection: Connection) -> str:
 
 
 def write_default(connection: Connection, choice: str) -> None:
-    """`choice` is one of DEFAULTS."""
+    """Store which storage new disks get. `choice` is one of DEFAULTS."""
     store.lock_name(connection, _NOTE)
     write_note(connection, _NO_POOL, _NOTE, choice.encode())
 
@@ -76,7 +76,10 @@ def ring_problem(pools: Pools) -> str:
 
 
 def storage_of_copy(connection: Connection, volume: VolumeRecord) -> str:
-    """A copy of a volume or snapshot stays on or off the ring, unless it has another type. Empty for other volumes."""
+    """Return RING or OFF_RING for a copy of a volume or snapshot, which stays on or off the ring as its original is.
+
+    It is empty for a copy of another type, and for other volumes.
+    """
     snapshot = store.find(connection, SnapshotRecord, volume.source_snapshot_id) if volume.source_snapshot_id else None
     parent_id = snapshot.volume_id if snapshot else volume.source_volume_id
     parent = store.find(connection, VolumeRecord, parent_id) if parent_id else None

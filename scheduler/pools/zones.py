@@ -104,17 +104,20 @@ class RecordedZones:
         return () if pool is None or is_own_nodes(pool.url) else (zone_name((pool.region, pool.zone)),)
 
     def of_host(self, pool_id: str, host_id: str) -> str:
-        """Empty if it is nowhere."""
+        """Return a host's zone, or "" if it is nowhere."""
         return next(iter(self.of(pool_id, host_id)), "")
 
     def of_volume(self, volume: VolumeRecord, *, is_away: bool = False) -> str:
-        """Empty while it is nowhere. It keeps the zone that it asked for while it `is_away` with its server."""
+        """Return a volume's zone, or "" while it is nowhere.
+
+        It keeps the zone that it asked for while it `is_away` with its server.
+        """
         if is_away and volume.zone:
             return volume.zone
         return preferred_zone(self.of(volume.pool_id, volume.sr_id), volume.zone)
 
     def pool_name(self, pool_id: str) -> str:
-        """Empty if there is no such pool."""
+        """Return a pool's name, or "" if there is no such pool."""
         return self.pools[pool_id].name if pool_id in self.pools else ""
 
 

@@ -17,7 +17,10 @@ from scheduler.server_import.machine import Machine
 
 
 def hardware_for(machine: Machine, disk_bus: str, nic_model: str) -> VirtualHardware:
-    """`disk_bus` and `nic_model` are the user's choices, or empty. RequestError."""
+    """Choose the virtual hardware for an exported machine.
+
+    `disk_bus` and `nic_model` are the user's choices, or empty. Raises RequestError.
+    """
     is_old = _is_old_windows(machine)
     bus = machine.disks[0].bus
     model = machine.nics[0].model if machine.nics else ""

@@ -83,7 +83,7 @@ def sorted_notes(notes: Iterable[str]) -> dict[str, list[str]]:
 
 
 def printable(text: str) -> str:
-    """Text from a file, on one short line and without control characters."""
+    """Return text from a file, on one short line and without control characters."""
     line = " ".join(text.split())[:_TEXT_CHARACTERS_MAX]
     return replace_unprintable(line, "?")
 

@@ -57,7 +57,10 @@ def members(file: Reader) -> Iterator[tuple[str, int]]:
 
 
 def _plain_name(path: str, info: tarfile.TarInfo) -> str:
-    """Empty for folders, and for the attributes that macOS adds."""
+    """Check an archive's entry, and return its file name.
+
+    That is empty for folders, and for the attributes that macOS adds.
+    """
     if "etc/vzdump" in path:
         raise BadFile("this is the backup of a container; only virtual machines can be imported")
     if path.startswith("/") or ".." in path.split("/") or info.issym() or info.islnk():

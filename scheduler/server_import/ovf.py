@@ -72,7 +72,7 @@ class Descriptor:
 
 
 def decode(data: bytes) -> str:
-    """Text as exports and Windows' editors save it. An edited file's XML declaration is often wrong."""
+    """Decode text as exports and Windows' editors save it. An edited file's XML declaration is often wrong."""
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return data.decode("utf-16", "replace")
     try:
@@ -260,7 +260,10 @@ def _nics(system: Element, items: list[Element]) -> tuple[Nic, ...]:
 
 
 def _with_adapter(nic: Nic, adapter: Element) -> Nic:
-    """VirtualBox's items name only the kind of network, so two internal networks would look like one."""
+    """Return the NIC with the network, MAC and model of its VirtualBox adapter.
+
+    VirtualBox's items name only the kind of network, so two internal networks would look like one.
+    """
     network = next((printable(each.attrib["name"]) for each in adapter if each.get("name")), nic.network)
     model = "virtio" if adapter.get("type") == "virtio" else nic.model
     return Nic(network, mac_address(adapter.get("MACAddress", "")) or nic.mac, model)

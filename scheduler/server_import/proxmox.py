@@ -93,7 +93,10 @@ def machine_of(files: Mapping[str, str], sizes: Mapping[str, int]) -> Machine:
 
 
 def _parse(text: str) -> _Settings:
-    """Sections, which hold snapshots and pending changes, follow the present settings."""
+    """Parse the present settings of qemu-server.conf.
+
+    Sections, which hold snapshots and pending changes, follow the present settings.
+    """
     present = re.split(r"(?m)^\[", text, maxsplit=1)[0]
     return {
         key: {name.strip(): value.strip() for name, _, value in (part.rpartition("=") for part in line.split(","))}

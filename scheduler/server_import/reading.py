@@ -30,7 +30,7 @@ class Export(Protocol):
 
 
 def open_export(chunks: Iterable[Piece]) -> Export:
-    """Reads the description. Raises BadFile."""
+    """Recognize an export, and read its description. Raises BadFile."""
     file = Reader(chunks, "the file")
     is_protected = has_checksum(file)
     return _export(uncompressed(file), is_protected=is_protected)

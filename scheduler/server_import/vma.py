@@ -92,7 +92,10 @@ class Vma:
         return struct.iter_unpack(">HxBI", header[40:])
 
     def _read_cluster(self, mask: int) -> list[Piece]:
-        """A bit of the mask is set for each block that is stored."""
+        """Read a cluster, with zeros for the blocks that are not stored.
+
+        A bit of the mask is set for each block that is stored.
+        """
         if mask == 0xFFFF:
             return list(self._file.pieces(_CLUSTER))
         pieces: list[Piece] = []

@@ -119,7 +119,7 @@ def _extents(name: str, key: str, header: Header, grains: list[tuple[int, Piece]
 
 
 def _inflate(stored: Piece, bytes_max: int) -> bytes:
-    """Empty if it is damaged."""
+    """Decompress a grain. The result is empty if it is damaged."""
     stream = zlib.decompressobj()
     try:
         data = stream.decompress(stored, bytes_max)
@@ -129,7 +129,7 @@ def _inflate(stored: Piece, bytes_max: int) -> bytes:
 
 
 def _read_table(file: Reader) -> list[tuple[int, int]]:
-    """Position and sector of the grains that are stored. The sector 1 stands for zeros."""
+    """Read a grain table, and return the position and sector of each grain that is stored. The sector 1 stands for zeros."""
     table = file.take(_TABLE.size)
     if bytes(_TABLE.size).startswith(table):
         return []
@@ -153,7 +153,10 @@ def _front_tables(file: Reader, header: Header) -> Iterator[tuple[int, int]]:
 
 
 def _sparse(file: Reader, header: Header) -> _Grains:
-    """Grains lie in the order in which the guest wrote them, so this keeps four bytes for each."""
+    """Yield the index and data of each grain of a monolithicSparse file.
+
+    Grains lie in the order in which the guest wrote them, so this keeps four bytes for each.
+    """
     owners = array("I")
     for index, sector in _front_tables(file, header):
         place, rest = divmod(sector - header.overhead, header.grain)
@@ -169,7 +172,10 @@ def _sparse(file: Reader, header: Header) -> _Grains:
 
 
 def _streamed(file: Reader, header: Header) -> _Grains:
-    """Grains add (index + 1) * sector to `found`, and the tables' entries add the same to `listed`."""
+    """Yield the index and data of each grain of a streamOptimized file.
+
+    Grains add (index + 1) * sector to `found`, and the tables' entries add the same to `listed`.
+    """
     found, tables = 0, dict[int, tuple[int, int]]()
     listed = sum((i + 1) * sector for i, sector in _front_tables(file, header)) if header.has_tables_in_front else None
     file.skip_to(header.overhead * SECTOR)

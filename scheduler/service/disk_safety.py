@@ -89,7 +89,10 @@ async def ring_without(context: Context, hosts: Collection[str]) -> Loss | None:
 
 
 async def _ring(context: Context) -> JudgedRing | None:
-    """Judged again only when the inventory or a name has changed: metrics and every node's alerts keep asking."""
+    """Return the verdict on the ring's disks, or None without a ring.
+
+    It is judged again only when the inventory or a name has changed: metrics and every node's alerts keep asking.
+    """
     for link in list(context.pools.links.values()):
         async with link.judging_ring:
             if (pool := link.disks()) and pool.ring:

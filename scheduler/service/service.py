@@ -162,7 +162,7 @@ class Context:
         )
 
     def with_free_ids(self, work: Callable[[TransactionContext], A]) -> Callable[[TransactionContext], A]:
-        """`work` after `guard` and `check_ids`. `request` does this by itself."""
+        """Return a function that runs `work` after `guard` and `check_ids`. `request` does this by itself."""
 
         def checked(transaction: TransactionContext) -> A:
             if self.guard:
@@ -192,7 +192,7 @@ class Context:
         return project or ("" if self.is_operator else self.caller.project)
 
     def check_addresses(self, connection: Connection, network: str, project: str, *addresses: str) -> None:
-        """`ports.check_addresses`, unless the operator asks."""
+        """Run `ports.check_addresses`, unless the operator asks."""
         if not self.is_operator:
             ports.check_addresses(connection, network, project, addresses)
 

@@ -27,7 +27,7 @@ WAIT_S_MAX: Final = 20.0
 
 
 def _named(connection: Connection, found: list[TaskRecord]) -> list[TaskRecord]:
-    """Earlier versions stored no name with a task."""
+    """Return the tasks with their subjects' names filled in. Earlier versions stored no name with a task."""
     names = subject_names(connection, {task.subject for task in found if not task.data.subject_name})
     return [
         with_data(task, TaskData(subject_name=names[task.subject])) if task.subject in names else task for task in found

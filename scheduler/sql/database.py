@@ -95,7 +95,10 @@ def begin_snapshot(connection: Connection) -> None:
 
 
 def sqlite_write_counts(connection: Connection) -> tuple[int, ...]:
-    """Changes whenever this connection or any other has written. Comparable only within one connection."""
+    """Return counters that change whenever this connection or any other has written.
+
+    They are comparable only within one connection.
+    """
     return tuple(connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one())
 
 
@@ -158,7 +161,7 @@ class Database:
         return await self.block_briefly(partial(self._transact, work))
 
     async def look_up(self, read: Callable[[Connection], T]) -> T:
-        """`transact` for a function that reads a few rows and has no side effects. It may be called twice.
+        """Run, like `transact`, a function that reads a few rows and has no side effects. It may be called twice.
 
         With SQLite it runs in the event loop and does not queue behind writers. It sees all that was committed before.
         """
@@ -172,12 +175,15 @@ class Database:
         return await self.transact(read)
 
     async def read_cached(self, read: Callable[..., T], *arguments: Hashable) -> T:
-        """`transact` for `read(connection, *arguments)`: a function that only reads, depends on nothing else, and whose
-        result nobody modifies. With SQLite, its last result is returned while nothing has been committed, by anybody."""
+        """Run `read(connection, *arguments)` like `transact`, with a cache.
+
+        The function must only read and depend on nothing else, and nobody may modify its result. With SQLite, its last
+        result is returned while nothing has been committed, by anybody.
+        """
         return await self._cached((read, arguments), partial(self._transact, lambda c: read(c, *arguments)))
 
     async def block_cached(self, read: Callable[..., T], *arguments: Hashable) -> T:
-        """`read_cached` for `read(*arguments)`, which begins its own transaction in this database."""
+        """Run `read(*arguments)` like `read_cached`. The function begins its own transaction in this database."""
         return await self._cached((read, arguments), partial(read, *arguments))
 
     async def _cached(self, key: Hashable, read: Callable[[], T]) -> T:
@@ -200,7 +206,7 @@ class Database:
         return read_once()
 
     async def block_briefly(self, work: Callable[[], T]) -> T:
-        """`block` for work that is one transaction and waits for nothing else."""
+        """Run, like `block`, work that is one transaction and waits for nothing else."""
         if self._serial is None:
             return await self.block(work)
         try:

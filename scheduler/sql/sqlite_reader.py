@@ -48,7 +48,7 @@ class SqliteReader:
         event.listen(engine, "engine_disposed", self._close)
 
     def version(self) -> tuple[int, int] | None:
-        """Changes with every commit; None if SQLite cannot tell without waiting."""
+        """Return a value that changes with every commit, or None if SQLite cannot tell without waiting."""
         try:
             ((version,),) = self._open().execute("PRAGMA data_version")
         except sqlite3.Error:

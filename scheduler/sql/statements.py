@@ -33,7 +33,10 @@ STATEMENTS_MAX: Final = 1024
 
 
 def parse_json(text: str) -> Any:
-    """orjson is several times faster, but refuses some of what `json` has written: Infinity, and lone surrogates."""
+    """Parse JSON with orjson, or else with `json`.
+
+    orjson is several times faster, but refuses some of what `json` has written: Infinity, and lone surrogates.
+    """
     try:
         return orjson.loads(text)
     except orjson.JSONDecodeError:
@@ -122,7 +125,7 @@ class Lookup:
         self._for_count = for_count
 
     def queries(self, ids: Collection[Any]) -> Iterator[tuple[Executable, dict[str, Any]]]:
-        """Statements with their values, which together find each row once."""
+        """Yield statements with their values, which together find the row of each id once."""
         ordered = sorted(set(ids))
         for start in range(0, len(ordered), IDS_MAX):
             part = ordered[start : start + IDS_MAX]

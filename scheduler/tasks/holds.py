@@ -66,7 +66,7 @@ class Mark:
 
 
 def parse_marks(texts: Iterable[str]) -> set[Mark]:
-    """Text that is no mark is left out."""
+    """Parse marks. Text that is no mark is left out."""
     return set(filter(None, map(_parse_mark, texts)))
 
 

@@ -138,12 +138,12 @@ class MemoryHypervisor:
         return self._pool.uuid
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """The cache is the pool itself."""
+        """Wait until cancelled. There is nothing to follow: the cache is the pool itself."""
         task_status.started()
         await trio.sleep_forever()
 
     async def close(self) -> None:
-        """There is no session to end."""
+        """Do nothing: there is no session to end."""
         await trio.lowlevel.checkpoint()
 
     # ------------------------------------------------------------------------------------------------------------- looking
@@ -390,7 +390,7 @@ class MemoryHypervisor:
         return await self._answer("snapshot_disk", disk_id, present)
 
     async def delete_disk(self, disk_id: str) -> None:
-        """Content when it is gone."""
+        """Delete a disk. It succeeds if the disk is gone already."""
         await self._begin("delete_disk", disk_id)
         disk = self._pool.disk_of(disk_id)
         if disk is not None:
@@ -400,7 +400,7 @@ class MemoryHypervisor:
         await self._answer("delete_disk", disk_id, None)
 
     async def attach_disk(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
-        """Plugged if the server runs."""
+        """Attach a disk, and plug it in if the server runs."""
         await self._begin("attach_disk", server_id)
         vm, disk = self._need(server_id), self._need_disk(disk_id)
         for attached in vm.disks:
@@ -418,7 +418,7 @@ class MemoryHypervisor:
         return await self._answer("attach_disk", server_id, made)
 
     async def detach_disk(self, server_id: str, disk_id: str) -> None:
-        """Content when it is out."""
+        """Detach a disk. It succeeds if the disk is out already."""
         await self._begin("detach_disk", server_id)
         vm = self._find(server_id)
         if vm is not None:
@@ -552,7 +552,10 @@ class MemoryHypervisor:
         return self._pool.hosts[host]
 
     def _remove_older(self, spec: ServerSpec, build_max: int) -> None:
-        """Unfinished VMs of the same server up to that build, with their own disks."""
+        """Remove unfinished VMs of the same server up to that build, with their own disks.
+
+        Raises Superseded for a later one.
+        """
         for vm in [vm for vm in self._pool.vms.values() if vm.server_id == spec.server_id and vm.unfinished]:
             if vm.build > spec.build:
                 raise Superseded(f"server {spec.server_id} is built by a later task")

@@ -73,7 +73,10 @@ class MemoryPool:
         self.srs[RING_SR] = SrFacts(RING_SR, RING, RING, True, size_bytes, 0, 0, frozenset(self.hosts), thin=True)
 
     def new_copies(self, sr: str, stores: tuple[str, ...], size_bytes: int) -> Replication | None:
-        """Copies for a new disk on that SR: None off the ring. Without `stores` the first ones are taken. Raises NextSr."""
+        """Return the copies for a new disk on that SR; None off the ring.
+
+        Without `stores` the first ones are taken. Raises NextSr.
+        """
         if sr != RING_SR:
             return None
         stores = stores or tuple(each.uuid for each in self.srs.values() if each.is_store)[:COPIES]
@@ -114,7 +117,7 @@ class MemoryPool:
         return next((disk for disk in self.disks.values() if disk.disk_id == disk_id), None)
 
     def holders(self, disk_uuid: str) -> list[VmFacts]:
-        """VMs (not snapshots) that the disk is attached to."""
+        """Return the VMs (not snapshots) that the disk is attached to."""
         return [vm for vm in self.vms.values() if not vm.snapshot_id and any(d.disk == disk_uuid for d in vm.disks)]
 
     def inventory(self) -> PoolInventory:

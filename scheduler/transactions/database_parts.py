@@ -122,7 +122,7 @@ class PartGuard:
 
 
 def check_backups_go_on(connection: Connection, project: str, change: str, **where: str) -> None:
-    """ServiceError if an instance is on the subnet or network, which `change` would cut off from the object store."""
+    """Raise ServiceError if an instance is on the subnet or network, which `change` would cut off from the object store."""
     for instance in store.all_of(connection, DatabaseRecord, **where):
         whose = f"database instance {instance.name}" if instance.project == project else "another project's database"
         message = f"{change} would stop the backups of {whose}; first delete it with `ringstead database delete`"

@@ -96,7 +96,7 @@ class TransactionContext:
     """Whether no node can go back to release 0.3."""
 
     def require_ring(self) -> None:
-        """WrongStateForThis without the ring. Earlier releases would misread a record or task that names it."""
+        """Raise WrongStateForThis without the ring. Earlier releases would misread a record or task that names it."""
         if self.ring_problem:
             raise WrongStateForThis(self.ring_problem)
 
@@ -120,12 +120,12 @@ class TransactionContext:
         return tasks.submit(self.connection, kind, subject, project, data, self.now_s)
 
     def not_locked(self, server: ServerRecord) -> None:
-        """WrongStateForThis if the server is locked against whoever asks."""
+        """Raise WrongStateForThis if the server is locked against whoever asks."""
         if server.locked_by and self.obeys_locks:
             raise WrongStateForThis(f"server {server.name} is locked; `openstack server unlock` unlocks it")
 
     def not_busy(self, noun: str, name: str, subject: str) -> None:
-        """Busy while a task is at work on it."""
+        """Raise Busy while `subject` has an open task."""
         task = tasks.open_task(self.connection, subject)
         if task is not None and holds.is_held(task):
             raise Busy(f"{noun} {name} is busy: task {task.id}, {task_text(task)}, is {task.error}")
@@ -182,7 +182,7 @@ def known_zone(connection: Connection, text: str) -> str:
 
 
 def check_own_root(server: ServerRecord, advice: str) -> None:
-    """WrongStateForThis for a server that has no root disk of its own."""
+    """Raise WrongStateForThis for a server that has no root disk of its own."""
     if server.boots_from_volume:
         raise WrongStateForThis(f"server {server.name} boots from volume {server.options.boot_volume}: {advice}")
 
@@ -245,14 +245,14 @@ def idle_server(
 
 
 def check_not_cloned(connection: Connection, server: ServerRecord) -> None:
-    """Busy while a clone is copied from the server."""
+    """Raise Busy while a clone is copied from the server."""
     if task := tasks.open_clone(connection, server.id):
         clone = task.data.subject_name
         raise Busy(f"server {server.name} is being cloned; wait for task {task.id}, or delete server {clone}")
 
 
 def check_no_backup_waits(connection: Connection, source: ServerRecord | VolumeRecord) -> None:
-    """InUse until the backups of it that somebody asked for have their snapshots.
+    """Raise InUse until the backups of a server or volume that somebody asked for have their snapshots.
 
     A backup waits for its source's other tasks, so it would save what an overwrite leaves. A scheduled backup was
     promised no particular content, and delays nothing.
@@ -266,7 +266,7 @@ def check_no_backup_waits(connection: Connection, source: ServerRecord | VolumeR
 
 
 def check_unmarked(noun: str, name: str, marked_status: str) -> None:
-    """WrongStateForThis for what has a mark of `scheduler.service.resets`."""
+    """Raise WrongStateForThis for what has a mark of `scheduler.service.resets`."""
     if marked_status:
         raise WrongStateForThis(
             f"an administrator has reset the status of {noun} {name} to {marked_status}; have it reset again first"
@@ -281,7 +281,7 @@ def check_readable(connection: Connection, snapshot: SnapshotRecord) -> None:
 
 
 def check_not_offloaded(server: ServerRecord) -> None:
-    """WrongStateForThis, for work that needs the server's host."""
+    """Raise WrongStateForThis if the server is offloaded. Call it for work that needs the server's host."""
     if server.is_offloaded:
         raise WrongStateForThis(f"server {server.name} is offloaded; unshelve or start it first")
 

@@ -71,7 +71,10 @@ def count(connection: Connection, project: str, kind: str) -> int:
 
 
 def _count_snapshots(connection: Connection, project: str) -> int:
-    """A snapshot has only a task until it is taken. One statement counts both, because the task may end meanwhile."""
+    """Count a project's snapshots, with those that are being taken.
+
+    A snapshot has only a task until it is taken. One statement counts both, because the task may end meanwhile.
+    """
     parts = [
         select(func.count()).where(column.in_(select(parents.c.id).where(parents.c.project == project)))
         for column, parents in ((SNAPSHOTS.c.volume_id, VOLUMES), (SNAPSHOTS.c.server_id, SERVERS))
@@ -84,7 +87,7 @@ def _count_snapshots(connection: Connection, project: str) -> int:
 
 
 def check(connection: Connection, project: str, kind: str, *, added: int = 1) -> None:
-    """QuotaExceeded if the records that were just `added` are too many. With 0, if there is no room for another."""
+    """Raise QuotaExceeded if the records that were just `added` are too many. With 0, if there is no room for another."""
     own = limits_of(connection, project).get(kind)
     if (limit := limit_in_force(connection, kind, own)) is None:
         return

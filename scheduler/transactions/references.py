@@ -78,13 +78,19 @@ def owned(connection: Connection, kind: type[R], name: str, project: str, *, loc
 
 
 def mentioned(connection: Connection, kind: type[R], name: str, project: str) -> R:
-    """`owned`, for a record that the request does not change, copy or depend on. It may be part of a database instance."""
+    """Find, like `owned`, a record that the request does not change, copy or depend on.
+
+    It may be part of a database instance.
+    """
     with store.watching(None):
         return owned(connection, kind, name, project)
 
 
 def _candidates(connection: Connection, kind: type[R], name: str, is_usable: Callable[[R], bool]) -> list[R]:
-    """`store.matching`, which reads the whole table. A usable record of that id wins anyway, and saves that."""
+    """Return the records that match the name, by `store.matching`, which reads the whole table.
+
+    A usable record of that id wins anyway, and saves that.
+    """
     record = store.find(connection, kind, name) if name.isprintable() else None
     return [record] if record is not None and is_usable(record) else store.matching(connection, kind, name)
 
@@ -135,7 +141,10 @@ def is_offered(image: ImageRecord, project: str) -> bool:
 
 
 def _answers_to(image: ImageRecord, name: str, project: str) -> bool:
-    """Anybody can offer an image to anybody. Until that is accepted, only its whole id finds it."""
+    """Return whether the project may refer to the image by this name.
+
+    Anybody can offer an image to anybody. Until that is accepted, only its whole id finds it.
+    """
     if image.id == name:
         return usable(image, project)
     return (
@@ -192,7 +201,7 @@ def pool_templates(connection: Connection, pools: Collection[PoolInventory]) -> 
 
 
 def check_pool_template(connection: Connection, name: str, project: str, pools: Collection[PoolInventory]) -> None:
-    """NoSuchRecord unless a template of the pools is offered to the project under this name. A uuid never is."""
+    """Raise NoSuchRecord unless a template of the pools is offered to the project under this name. A uuid never is."""
     template = pool_templates(connection, pools).get(name)
     if template is None and not pools:
         raise Unreachable("no pool answers yet, so its templates are not known; try again in a minute")
@@ -331,7 +340,7 @@ class IdInUse(store.NameTaken):
 
 
 def check_free(connection: Connection, kind: type, chosen: str, project: str, pools: Collection[PoolInventory]) -> None:
-    """IdInUse unless the project may give this id to a new record. It then stays free until the transaction ends.
+    """Raise IdInUse unless the project may give this id to a new record. It then stays free until the transaction ends.
 
     The driver finds VMs, disks and networks by their ids, so a new record with an id in use would take over what has it.
     """
@@ -380,7 +389,10 @@ def _means_an_image(connection: Connection, chosen: str, project: str, pools: Co
 
 
 def _shares_a_device(connection: Connection, chosen: str) -> bool:
-    """A device's name has room for so few bits of a hash that a collision can be searched for."""
+    """Return whether a network with this id would get another network's device name.
+
+    A device's name has room for so few bits of a hash that a collision can be searched for.
+    """
     return provider_device(chosen) in {
         provider_device(each.id) for each in store.all_of(connection, NetworkRecord, vni=0)
     }

@@ -78,7 +78,10 @@ class XenPool:
     """A `Hypervisor` over XenAPI."""
 
     def __init__(self, settings: PoolSettings, cluster: str) -> None:
-        """`cluster` is the id that everything made is tagged with. Does no I/O but reading the CA file."""
+        """Prepare the driver.
+
+        `cluster` is the id that everything made is tagged with. Does no I/O but reading the CA file.
+        """
         self._session = PoolSession(settings)
         self._follower = Follower(self._session)
         self._context = context = Context(self._session, self._follower, cluster)

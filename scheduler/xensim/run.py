@@ -94,7 +94,7 @@ def run(
 
 @contextlib.contextmanager
 def _one_failure() -> Iterator[None]:
-    """Out of nurseries' groups, the one failure that ended them, for the operator to read."""
+    """Raise the one failure that ended the nurseries as a plain BadSetting, for the operator to read."""
     try:
         yield
     except* saved.CannotSave as group:

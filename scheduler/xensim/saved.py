@@ -222,7 +222,7 @@ def _end_operations(pool: Pool) -> None:
 
 
 def _match_disks(pools: list[Pool]) -> None:
-    """Bytes for each record, and none without: a process that died may have come between the two."""
+    """Give each VDI's record a file, and delete files without one: a process that died may have come between the two."""
     wanted = {key_of(vdi): (pool, vdi) for pool in pools for vdi in pool.database.rows("VDI")}
     there = {key for pool in pools for key in pool.disks.stored()}
     for key in there - wanted.keys():

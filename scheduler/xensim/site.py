@@ -97,7 +97,7 @@ class SimulatedPools:
         self.hung.add(host.ref)
 
     def revive(self, pool: Pool, host: Row) -> None:
-        """A host is back. After a death it has booted anew: nothing runs on it."""
+        """Bring a host back. After a death it has booted anew: nothing runs on it."""
         from scheduler.xensim.model import guest
 
         self.hung.discard(host.ref)

@@ -147,7 +147,7 @@ def _write_value(parts: list[str], value: Any) -> None:
 
 @lru_cache(1 << 14, typed=True)
 def _short_member(name: object, value: object) -> str:
-    """Most fields of a record are the same in each of its events."""
+    """Encode a short member of a struct, with a cache. Most fields of a record are the same in each of its events."""
     return f"<member><name>{_escaped(str(name))}</name>{result_text(value)}</member>"
 
 

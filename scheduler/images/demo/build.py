@@ -77,7 +77,7 @@ def check_machine(image: str = "demo image", instead: str = _INSTEAD) -> None:
 
 
 def build(target: Path, report: Callable[[str], None] = lambda step: None) -> None:
-    """Writes the image as a qcow2 file, which appears only when it is complete. `report` is told each step."""
+    """Write the image as a qcow2 file, which appears only when it is complete. `report` is told each step."""
     check_machine()
     with tempfile.TemporaryDirectory(prefix="ringstead-demo-") as name:
         scratch = Path(name)
@@ -88,7 +88,7 @@ def build(target: Path, report: Callable[[str], None] = lambda step: None) -> No
 
 
 def assemble(tree: Unpacked, scratch: Path, target: Path, report: Callable[[str], None]) -> None:
-    """Makes the image from the unpacked packages."""
+    """Make the image from the unpacked packages."""
     report("writing the disk")
     root = scratch / "root"
     _fill_root(tree, root)
@@ -98,7 +98,7 @@ def assemble(tree: Unpacked, scratch: Path, target: Path, report: Callable[[str]
 def write_disk(
     tree: Unpacked, root: Path, target: Path, size_bytes: int, bytes_per_inode: int, label: bytes = b""
 ) -> None:
-    """Adds the kernel to the root folder, and makes a bootable disk of it. Scratch files go beside that folder.
+    """Add the kernel to the root folder, and make a bootable disk of it. Scratch files go beside that folder.
 
     The `label` ends where the first partition begins.
     """
@@ -200,7 +200,7 @@ def module_files(tree: Unpacked, version: str, names: Sequence[str]) -> list[Pat
 
 
 def copy_modules(files: Sequence[Path], folder: Path) -> None:
-    """Numbers the modules, so that a shell pattern lists them in the order of loading."""
+    """Copy kernel modules and number them, so that a shell pattern lists them in the order of loading."""
     folder.mkdir(parents=True)
     for index, file in enumerate(files):
         content = lzma.decompress(file.read_bytes()) if file.suffix == ".xz" else file.read_bytes()
@@ -208,7 +208,7 @@ def copy_modules(files: Sequence[Path], folder: Path) -> None:
 
 
 def _grub(tree: Unpacked, target: str, *modules: str) -> bytes:
-    """GRUB for a platform. It reads its configuration from the disk that it was loaded from."""
+    """Build GRUB's image for a platform. It reads its configuration from the disk that it was loaded from."""
     folder = tree.root / "usr/lib/grub" / target
     image = folder / "demo.img"
     tree.run(

@@ -36,7 +36,7 @@ class BuildError(SchedulerError):
 
 
 def run(*command: str | Path, cwd: Path | None = None, given: bytes = b"") -> bytes:
-    """Runs a program and returns its output. Raises `BuildError` with the last line of its errors."""
+    """Run a program and return its output. Raises `BuildError` with the last line of its errors."""
     done = subprocess.run(
         command, cwd=cwd, input=given, capture_output=True, env=os.environ | {"LC_ALL": "C"}, check=False
     )
@@ -48,7 +48,9 @@ def run(*command: str | Path, cwd: Path | None = None, given: bytes = b"") -> by
 
 
 def other_release(codename: str, folder: Path) -> list[str]:
-    """Options that make apt use another Debian release from this machine's mirrors, with its index in an empty folder."""
+    """Return options that make apt use another Debian release from this machine's mirrors, with its index in an empty
+    folder.
+    """
     listing = run("apt-get", "indextargets", "--format", "$(LABEL) $(REPO_URI)", "Identifier: Packages").decode()
     mirrors = dict(line.rsplit(" ", 1) for line in listing.splitlines())
     if "Debian" not in mirrors:
@@ -84,7 +86,7 @@ def with_libraries(packages: Iterable[str], apt: Sequence[str] = ()) -> list[str
 
 
 def download(packages: Sequence[str], folder: Path, apt: Sequence[str] = ()) -> list[Path]:
-    """Fetches the packages and their libraries into a folder. `apt` has options from `other_release`."""
+    """Fetch the packages and their libraries into a folder. `apt` has options from `other_release`."""
     try:
         run("apt-get", "download", "-qq", "-oAcquire::Retries=3", *apt, *with_libraries(packages, apt), cwd=folder)
     except BuildError as error:
@@ -93,7 +95,7 @@ def download(packages: Sequence[str], folder: Path, apt: Sequence[str] = ()) -> 
 
 
 def make_root(folder: Path) -> None:
-    """Makes an empty root folder with a merged /usr."""
+    """Make an empty root folder with a merged /usr."""
     for name in MERGED:
         (folder / "usr" / name).mkdir(parents=True)
         (folder / name).symlink_to(f"usr/{name}")
@@ -133,7 +135,7 @@ class Unpacked:
         return Path(found)
 
     def run(self, name: str, *arguments: str | Path, cwd: Path | None = None, given: bytes = b"") -> bytes:
-        """Runs a dynamically linked program of the packages."""
+        """Run a dynamically linked program of the packages."""
         return run(*self._loader, self.program(name), *arguments, cwd=cwd, given=given)
 
     def libraries(self, file: Path) -> list[Path]:

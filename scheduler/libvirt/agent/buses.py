@@ -57,7 +57,10 @@ def second_drive_address(vm: Vm) -> Address | None:
 
 
 def controllers(vm: Vm) -> list[tuple[str, int]]:
-    """Kind and index of those that the chipset lacks. SCSI has all from the start, for disks that are added later."""
+    """Return the kind and index of the disk controllers that the VM needs and its chipset lacks.
+
+    SCSI has all from the start, for disks that are added later.
+    """
     count = SLOTS_MAX if vm.hardware.bus == "scsi" else max((slot.position + 1 for slot in vm.slots), default=0)
     addresses = [disk_address(vm, position) for position in range(count)]
     addresses += [second_drive_address(vm)] if vm.hardware.is_windows or vm.drivers_cd else []

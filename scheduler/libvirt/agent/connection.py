@@ -88,7 +88,10 @@ class Libvirt:
     """The daemon, connected again whenever it restarts."""
 
     def __init__(self, uri: str, host_name: str, changed: Callable[[], None], runs: Runs | None = None) -> None:
-        """`changed` is called after each event in a domain's life, and when the connection comes or goes."""
+        """Prepare the connection; `run` makes it.
+
+        `changed` is called after each event in a domain's life, and when the connection comes or goes.
+        """
         self.uri = uri
         self._host_name = host_name
         self._changed = changed

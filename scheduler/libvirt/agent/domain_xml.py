@@ -146,7 +146,7 @@ def firmware_probe_xml(vm: Vm, platform: Platform, uuid: str) -> str:
 
 
 def _add_enlightenments(domain: Element, clock: Element) -> None:
-    """KVM implements them, so an emulated guest has none."""
+    """Add Hyper-V's enlightenments and clock to a domain. KVM implements them, so an emulated guest has none."""
     (features,) = domain.findall("features")
     hyperv = add(features, "hyperv")
     for name in _ENLIGHTENMENTS:
@@ -246,7 +246,10 @@ def _pluggable(device: Element, vm: Vm, place: int) -> None:
 
 
 def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
-    """The serial number is the disk's id. A guest sees its first 20 characters, as on OpenStack."""
+    """Return the `disk` element for a slot.
+
+    The serial number is the disk's id. A guest sees its first 20 characters, as on OpenStack.
+    """
     disk = deepcopy(medium.element)
     disk.set("device", "disk")
     address = buses.disk_address(vm, slot.position)

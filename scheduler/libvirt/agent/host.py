@@ -42,7 +42,7 @@ GIVE_WAY_S: Final = 3.0
 
 class Host:
     def __init__(self, settings: AgentSettings, access: Access) -> None:
-        """Reads the host's folder, and creates it at the first start. Raises Unreadable, OSError."""
+        """Read the host's folder, and create it at the first start. Raises Unreadable, OSError."""
         self.settings = settings
         self.access = access
         self.kept = KeptConnections()
@@ -148,7 +148,7 @@ class Host:
 
     @contextmanager
     def giving_way(self, server_id: str) -> Iterator[None]:
-        """Around long work under a server's lock that `interrupt` may end. It then raises TryAgain."""
+        """Let `interrupt` end the block, which is long work under a server's lock. It then raises TryAgain."""
         with trio.CancelScope() as scope:
             self._giving_way[server_id] = scope
             try:

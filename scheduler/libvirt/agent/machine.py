@@ -42,7 +42,7 @@ class Machine:
 
 
 def default_uri() -> str:
-    """Xen's driver in Xen's control domain, otherwise QEMU's."""
+    """Return the URI of Xen's driver in Xen's control domain, and otherwise QEMU's."""
     with suppress(OSError):
         if "control_d" in Path("/proc/xen/capabilities").read_text():
             return "xen:///system"

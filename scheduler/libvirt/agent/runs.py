@@ -55,7 +55,7 @@ class Run:
     crash_count: int = 0
 
     def ended(self, ending: Ending, now_s: float) -> Run:
-        """The first report of its end counts."""
+        """Return the run as ended in this way. The first report of its end counts."""
         if self.ending is not None:
             return self
         if ending is not Ending.FAILURE:
@@ -107,7 +107,7 @@ class Runs:
         return self._runs.get(vm.uuid) or Run(self._boot, 0.0, Ending.UNKNOWN)
 
     def note(self, uuid: str, ending: Ending | None) -> None:
-        """A domain has ended, or with None has begun."""
+        """Note that a domain has ended, or with None that it has begun."""
         if (vm := next((each for each in self._vms if each.uuid == uuid), None)) is None:
             return
         run, now_s = self.of(vm), time.monotonic()

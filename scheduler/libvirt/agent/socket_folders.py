@@ -12,7 +12,10 @@ from scheduler.libvirt.agent.host import Host
 
 
 async def make_sockets_folder(host: Host, folder: Path) -> Path:
-    """The folder is for this agent and QEMU alone: the guest's memory passes through it."""
+    """Create a folder for sockets, and return it.
+
+    The folder is for this agent and QEMU alone: the guest's memory passes through it.
+    """
     _, group = (await host.machine()).qemu_ids or (-1, -1)
 
     def make() -> None:

@@ -84,7 +84,10 @@ async def create(host: Host, vm: Vm) -> None:
 
 @asynccontextmanager
 async def attached(host: Host, vm: Vm, xml: str) -> AsyncIterator[str]:
-    """`attach`, around the call that makes the domain. Other guests' QEMUs cannot guess the socket's path."""
+    """Start the VM's TPM with `attach` for the block that makes the domain, and yield the domain's XML.
+
+    Other guests' QEMUs cannot guess the socket's path.
+    """
     if not vm.hardware.has_tpm:
         yield xml
         return

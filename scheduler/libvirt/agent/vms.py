@@ -107,7 +107,7 @@ class Vms:
     """The records, in memory and on disk. Only this process writes them."""
 
     def __init__(self, folder: Path) -> None:
-        """Reads them. Raises Unreadable, OSError: a host that hid a VM would let it be taken for lost."""
+        """Read all VMs' records. Raises Unreadable, OSError: a host that hid a VM would let it be taken for lost."""
         self._folder = folder
         folder.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
         for removed in folder.glob(f"{_REMOVED}*"):

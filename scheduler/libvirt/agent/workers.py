@@ -51,7 +51,10 @@ class Workers:
 
     @contextmanager
     def timed(self, uuid: str, answer_s: float) -> Iterator[None]:
-        """Around a call to a guest agent. It has stalled if it takes that long, or fails after libvirt's own time."""
+        """Time the block, a call to a guest agent, and note whether that agent has stalled.
+
+        It has stalled if it takes that long, or fails after libvirt's own time.
+        """
         began_s, allowed_s = trio.current_time(), float(GUEST_ANSWER_S)
         try:
             yield

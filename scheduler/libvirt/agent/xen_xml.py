@@ -28,7 +28,7 @@ _IDE_PLACES: Final = 4
 
 
 def domain_xml(vm: Vm, is_hvm: bool, files: VmFiles, media: Mapping[str, Medium]) -> str:
-    """`media` has each of the VM's disks by its id. Raises NextHost."""
+    """Return the XML of a VM's domain on Xen. `media` has each of the VM's disks by its id. Raises NextHost."""
     domain = new_domain(vm, "xen")
     system, devices = add(domain, "os"), add(domain, "devices")
     devices.extend([disk_element(vm, slot, media[slot.disk_id], is_hvm) for slot in vm.slots])
@@ -67,7 +67,7 @@ def screen_address(files: VmFiles) -> str:
 
 
 def disk_element(vm: Vm, slot: Slot, medium: Medium, is_hvm: bool) -> Element:
-    """Xen's disks have no serial number. Raises NextHost."""
+    """Return the `disk` element for a slot. Xen's disks have no serial number. Raises NextHost."""
     device = device_name(slot.position, disk_prefix("xen"))
     if medium.limits != DiskLimits():
         raise NextHost(NO_LIMITS)

@@ -66,7 +66,7 @@ class LibvirtPool:
     def __init__(
         self, name: str, cluster: str, access: Access, members: Callable[[], Sequence[Member]], notes: Notes
     ) -> None:
-        """`cluster` is the id that everything made is marked with. Does no I/O."""
+        """Prepare the driver. `cluster` is the id that everything made is marked with. Does no I/O."""
         self.name = name
         self.hosts = Hosts(cluster, access, members, notes)
         self._inventories = Inventories(name)

@@ -158,7 +158,7 @@ def of_secure_boot(reports: Sequence[Report]) -> list[Finding]:
 
 
 def of_tunnels(names: Mapping[str, str], faults: Mapping[str, TunnelFaults], mtu: int) -> Iterator[Finding]:
-    """`names` and `faults` are by the uuids of the hosts that took part."""
+    """Yield the findings of a check of the tunnels. `names` and `faults` are by the uuids of the hosts that took part."""
     troubles = []
     for uuid, found in faults.items():
         if silent := sorted(names[each] for each in found.silent if each in faults):

@@ -185,7 +185,7 @@ class Link:
 
     @contextmanager
     def until_lost(self) -> Iterator[None]:
-        """Around a call. Raises Unreachable as soon as the host is lost."""
+        """Cancel the block, a call to the host, and raise Unreachable as soon as the host is lost."""
         if not self.is_lost:
             with trio.CancelScope() as scope:
                 self.calls.append(scope)
@@ -204,7 +204,7 @@ class Link:
 
 class Hosts:
     def __init__(self, owner: str, access: Access, members: Callable[[], Sequence[Member]], notes: Notes) -> None:
-        """`members` is called every second, and must be quick."""
+        """Prepare to follow the hosts. `members` is called every second, and must be quick."""
         self.owner = owner
         self.access = access
         self.members = members
@@ -548,7 +548,10 @@ class Hosts:
                 self.changed()
 
     async def check_deaths(self) -> None:
-        """A restored database can call a host dead that has run guests since. It must be fenced again. Raises TryAgain."""
+        """Check once that each host that is recorded as dead is still silent.
+
+        A restored database can call a host dead that has run guests since. It must be fenced again. Raises TryAgain.
+        """
         async with self._noting_failure:
             for link in [each for each in self.links.values() if each.dead and not each.is_death_checked]:
                 if await machine_answers(link.agent.address):
@@ -584,7 +587,9 @@ class Hosts:
 
     @asynccontextmanager
     async def expecting(self, host: str, vm: Vm) -> AsyncIterator[None]:
-        """Around the call that begins a VM. The host may make it and fall silent, so it counts as there from now on.
+        """Count a VM as on the host from now on, around the call that begins it: the host may make it and fall silent.
+
+        The host may make it and fall silent, so it counts as there from now on.
 
         Only a report that is asked for after the call can say otherwise. Raises TryAgain.
         """
@@ -640,14 +645,14 @@ class Hosts:
     # --------------------------------------------------------------------------------------------------------- calling
 
     def link(self, host: str) -> Link:
-        """`host` is a uuid. Raises Gone."""
+        """Return the link to the host with that uuid. Raises Gone."""
         for link in self.links.values():
             if link.report is not None and link.report.host.uuid == host:
                 return link
         raise Gone(f"the pool has no host {host}")
 
     def agent(self, host: str) -> Agent:
-        """`host` is a uuid. Raises Gone."""
+        """Return the agent of the host with that uuid. Raises Gone."""
         return self.link(host).agent
 
     async def call(

@@ -36,8 +36,11 @@ def can_begin(view: View) -> bool:
 def wanted_stores(
     view: View, told: Iterable[Store], members: Collection[str], closed: Collection[str]
 ) -> tuple[Store, ...]:
-    """`told` has the stores of the hosts' configurations. `members` has the names of the cluster's hosts, and `closed` the
-    uuids of those that are disabled or being emptied."""
+    """Return the stores that the ring's configuration should list.
+
+    `told` has the stores of the hosts' configurations. `members` has the names of the cluster's hosts, and `closed` the
+    uuids of those that are disabled or being emptied.
+    """
     removed = removed_srs(view.definitions)
     known = {store.sr: store for store in sorted(told, key=lambda store: (store.host, store.address))}
     listed = set(known)
@@ -80,7 +83,7 @@ def wanted_stores(
         return store.sr in listed and not can_drop and store.sr not in left
 
     def is_needed(store: Store) -> bool:
-        """The disks are searched only for a store that might be dropped."""
+        """Return whether the store must stay listed. The disks are searched only for a store that might be dropped."""
         return is_kept_if_empty(store) or is_named(store.sr)
 
     def accepts(store: Store) -> bool:

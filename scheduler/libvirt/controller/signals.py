@@ -17,7 +17,10 @@ PAUSE_S: Final = 0.5
 
 
 async def fetch_signals(hosts: Hosts, host: str, deliver: Deliver, for_s: float) -> None:
-    """Takes `for_s`, also if the host is silent or of a release without signals. The next call tries that host again."""
+    """Pass a host's signals to `deliver`, and its answers back, for `for_s`.
+
+    It takes that long also if the host is silent or of a release without signals. The next call tries that host again.
+    """
     with trio.move_on_after(for_s):
         with suppress(HypervisorError):
             while True:

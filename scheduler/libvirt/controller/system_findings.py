@@ -63,7 +63,10 @@ def _firewall(subject: str, seen: Firewall) -> Iterator[Finding]:
 
 
 def _bridge_remedy(dropped: DroppedTraffic, managers: Sequence[str]) -> str:
-    """Docker can switch the setting on again when it starts, so it gets a rule."""
+    """Say how to stop the firewall from dropping a bridge's traffic.
+
+    Docker can switch the setting on again when it starts, so it gets a rule.
+    """
     bridge, programs = dropped.bridge, [IPTABLES[version] for version in dropped.ip_versions]
     settings = " ".join(f"net.bridge.bridge-nf-call-{each}=0" for each in programs)
     remedy = f"Run `sysctl -w {settings}` there, and keep that in /etc/sysctl.d."
@@ -78,7 +81,10 @@ def _bridge_remedy(dropped: DroppedTraffic, managers: Sequence[str]) -> str:
 
 
 def of_closed_ports(name: str, firewall: Firewall | None, closed: Mapping[str, Sequence[str]]) -> Finding:
-    """`closed` has the services of this host that the host at each address can't connect to."""
+    """Return the finding on whether the other hosts reach a host's ports.
+
+    `closed` has the services of this host that the host at each address can't connect to.
+    """
     subject = f"ports of {name}"
     if not (sources := sorted(address for address, each in closed.items() if each)):
         return Finding("networks", subject, Status.OK, "the other hosts reach its agent and disk service")
@@ -93,7 +99,10 @@ def of_closed_ports(name: str, firewall: Firewall | None, closed: Mapping[str, S
 
 
 def of_host_uuids(uuids: Mapping[str, str]) -> Iterator[Finding]:
-    """`uuids` are libvirt's, by host name. Cloned machines and some mainboards share one."""
+    """Yield a warning for each group of hosts with the same UUID.
+
+    `uuids` are libvirt's, by host name. Cloned machines and some mainboards share one.
+    """
     for uuid in sorted(set(uuids.values()) - {""}):
         if len(names := sorted(name for name, each in uuids.items() if each == uuid)) > 1:
             text = "they have the same host UUID, so libvirt refuses to migrate between them"

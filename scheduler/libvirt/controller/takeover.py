@@ -144,7 +144,10 @@ def _discarding_host(view: View, disk: Disk) -> str:
 
 
 def _require_majorities(view: View, vm: Vm) -> None:
-    """Taking only some of its disks would stop a guest that may still run, and start none. Raises WrongState."""
+    """Raise WrongState unless a majority of the copies of each of the VM's ring disks answers.
+
+    Taking only some of its disks would stop a guest that may still run, and start none.
+    """
     for disk in view.disks_of(vm.server_id):
         if disk.user == vm.server_id and disk.replication is not None and not disk.replication.has_majority:
             raise WrongState(f"too few copies of disk {disk.name} answer; bring one of their hosts back")

@@ -64,7 +64,7 @@ class NetworkAgent:
         return Refused(f"host {self.name}: {f'{error.filename}: ' if error.filename else ''}{error.strerror or error}")
 
     def changed(self) -> None:
-        """Nobody waits for this agent's changes."""
+        """Do nothing: nobody waits for this agent's changes."""
 
     async def watch_devices(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep what the status says of the host's devices current."""

@@ -41,7 +41,10 @@ class Device:
 
 
 def device_for(address: IPv4Address | IPv6Address, links: Sequence[Mapping[str, Any]]) -> Device:
-    """`links` is the output of `ip address show`. Raises Refused."""
+    """Return the connected device whose network has this address.
+
+    `links` is the output of `ip address show`. Raises Refused.
+    """
     found = None
     for link in links:
         same = [each for each in link["addr_info"] if ip_address(each["local"]) == address]

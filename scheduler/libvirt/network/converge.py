@@ -208,7 +208,10 @@ class Switch:
                 site.place.nursery.start_soon(self._follow_neighbours, site)
 
     async def _follow_neighbours(self, site: NetworkNamespace[Any]) -> None:
-        """A change of a network's ports needs no whole set-up of each router and load balancer on it."""
+        """Update only the neighbours of a router or load balancer.
+
+        A change of a network's ports needs no whole set-up of each router and load balancer on it.
+        """
         async with self._following_neighbours:
             try:
                 await site.part(Neighbours).catch_up()

@@ -186,7 +186,10 @@ class Daemon:
 
 
 def replace_file(path: Path, text: str, mode: int = 0o600) -> None:
-    """Readers see the old text or the new one. It is not synced, since a place's files end with the boot."""
+    """Replace a file's text atomically.
+
+    Readers see the old text or the new one. It is not synced, since a place's files end with the boot.
+    """
     partial = path.with_name(f".{path.name}.partial")
     partial.touch(mode)
     partial.chmod(mode)

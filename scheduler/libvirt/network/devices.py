@@ -88,7 +88,7 @@ async def remove_namespace(namespace: Namespace) -> None:
 
 
 async def remove_devices(namespace: Namespace, names: Collection[str]) -> None:
-    """Inside one of our namespaces. The other end of a veth pair goes too."""
+    """Delete these devices inside one of our namespaces. The other end of a veth pair goes too."""
     if names:
         doomed = (f"link set dev {name} group {_DOOMED}" for name in names)
         await namespace.batch("ip", *doomed, f"link delete group {_DOOMED}", check=False)
@@ -146,7 +146,10 @@ async def _provider_uplink(namespace: Namespace, network: Network, there: str) -
 
 
 async def _flood_to(namespace: Namespace, hosts: Collection[Peer]) -> None:
-    """Frames for unknown MACs go to each other host. The device learns the rest, and forgets where stale guests are."""
+    """Make the uplink send frames for unknown MACs to each other host.
+
+    The device learns the rest, and forgets where stale guests are.
+    """
     peers, stale = {host.address for host in hosts}, {(mac, host.address) for host in hosts for mac in host.stale_macs}
     entries = json.loads(await namespace.run("bridge", "-json", "fdb", "show", "dev", UPLINK) or "[]")
     known = [(entry["mac"], entry["dst"]) for entry in entries if "dst" in entry]

@@ -29,7 +29,10 @@ _OPTIONS: Final = (
 
 
 def _program(place: Place, daemon: Daemon, settings: str, reloaded: Mapping[str, str]) -> Program:
-    """dnsmasq gives up root before it reads its files again, so all may read them."""
+    """Return how to run dnsmasq with these files.
+
+    dnsmasq gives up root before it reads its files again, so all may read them.
+    """
     pid_file = place.folder / "dnsmasq.pid"
     try:
         user = pwd.getpwnam("dnsmasq").pw_name
@@ -94,7 +97,10 @@ class Dnsmasq:
         await self._daemon.apply(_program(self._place, self._daemon, settings, dnsmasq.network_files(wanted)))
 
     async def _end_stale_leases(self, holders: Mapping[str, str]) -> None:
-        """dnsmasq keeps a removed port's lease, and would withhold the address from its next port. A restart forgets it."""
+        """Stop dnsmasq if an address has passed to another MAC, and record the holders.
+
+        dnsmasq keeps a removed port's lease, and would withhold the address from its next port. A restart forgets it.
+        """
         stored = json.loads(self._holders_file.read_text()) if self._holders_file.exists() else {}
         kept = stored
         if any(stored.get(address, mac) != mac for address, mac in holders.items()):

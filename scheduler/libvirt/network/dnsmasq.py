@@ -33,7 +33,10 @@ def served_subnets(network: Network) -> list[Subnet]:
 
 
 def metadata_address(local: LocalNetwork) -> str:
-    """Empty if the network has no metadata service, or gave the address to something else before it was set."""
+    """Return the address of the network's metadata service.
+
+    It is empty if the network has no such service, or gave the address to something else before it was set.
+    """
     address, network = local.cluster.metadata_address, local.network
     taken = any(address == each.gateway for each in network.subnets) or any(
         address in p.addresses for p in network.ports
@@ -80,7 +83,10 @@ def network_files(local: LocalNetwork) -> dict[str, str]:
 
 
 def router_settings(interfaces: Sequence[Interface]) -> str:
-    """Advertisements on these interfaces, without DNS. It ignores every DHCPv6 client."""
+    """Return dnsmasq's settings for router advertisements on these interfaces, without DNS.
+
+    It ignores every DHCPv6 client.
+    """
     lines = ["port=0", "dhcp-option=option6:dns-server"]
     for interface in interfaces:
         device = port_device(interface.mac)
@@ -104,7 +110,10 @@ def _tag(subnet: Subnet) -> str:
 
 
 def _lease(network: Network, port: Port) -> str:
-    """DHCP gives a MAC one IPv4 address. A guest gets its port's further ones from the config drive."""
+    """Return a port's line in dnsmasq's hosts file.
+
+    DHCP gives a MAC one IPv4 address. A guest gets its port's further ones from the config drive.
+    """
     ipv4 = [each for each in port.addresses if version_of(each) == 4]
     if len(ipv4) > 1:
         served = [ip_network(each.cidr, strict=False) for each in served_subnets(network)]
@@ -121,7 +130,10 @@ def _name(network: Network, port: Port, address: str) -> str:
 
 
 def _options(network: Network, subnet: Subnet, metadata: str) -> Iterator[str]:
-    """An option without values is not sent. By default dnsmasq would name itself as router and DNS server."""
+    """Yield the lines of a subnet's DHCP options.
+
+    An option without values is not sent. By default dnsmasq would name itself as router and DNS server.
+    """
     version = version_of(subnet.cidr)
     servers = [_written(each) for each in subnet.dns or [subnet.service_address] if version_of(each) == version]
     space = f"tag:{_tag(subnet)},option{'' if version == 4 else 6}"
@@ -136,7 +148,10 @@ def _options(network: Network, subnet: Subnet, metadata: str) -> Iterator[str]:
 
 
 def _classless_routes(subnet: Subnet, metadata: str) -> dict[str, str]:
-    """Next hops by destination. A client that gets any ignores the router option (RFC 3442), so the default is included."""
+    """Return the routes that DHCP announces, as next hops by destination.
+
+    A client that gets any ignores the router option (RFC 3442), so the default is included.
+    """
     routes = {route.destination: route.next_hop for route in subnet.routes}
     block = ip_network(subnet.cidr, strict=False)
     if subnet.gateway and ip_address(subnet.gateway) not in block:

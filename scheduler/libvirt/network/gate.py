@@ -41,7 +41,7 @@ _HOOKS: Final = {"inet": ("prerouting", "postrouting"), "arp": ("input", "output
 
 
 def _in_each_table(*commands: str) -> str:
-    """`@` stands for the table."""
+    """Return a script that runs these commands in each family's table. `@` stands for the table."""
     return "".join(each.replace("@", f"{family} {TABLE}", 1) + "\n" for family in _HOOKS for each in commands)
 
 

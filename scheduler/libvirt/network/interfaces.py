@@ -27,7 +27,10 @@ async def connect(network: Namespace, inside: Namespace, mac: str, mtu: int) -> 
 
 
 async def set_addresses(namespace: Namespace, interfaces: Sequence[Interface]) -> None:
-    """Single addresses, such as floating ones, and link-local addresses are left to others."""
+    """Give the interfaces their addresses, and remove surplus ones.
+
+    Single addresses, such as floating ones, and link-local addresses are left to others.
+    """
     wanted = {(port_device(each.mac), ip_interface(address)) for each in interfaces for address in each.addresses}
     present = {
         (link["ifname"], ip_interface((each["local"], each["prefixlen"])))
@@ -85,6 +88,6 @@ async def set_routes(namespace: Namespace, interfaces: Sequence[Interface], rout
 
 
 async def _try_all(namespace: Namespace, lines: Sequence[str]) -> None:
-    """Commands of `ip`. A failure is raised after the last."""
+    """Run all these commands of `ip`. A failure is raised after the last."""
     if lines:
         await namespace.run("ip", "-force", "-batch", "-", text="\n".join(lines))

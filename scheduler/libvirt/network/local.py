@@ -45,7 +45,10 @@ class LocalNetwork:
 def local_network(
     plan: NetworkPlan, network: Network, macs: Collection[str], members: Mapping[str, Sequence[tuple[str, str]]]
 ) -> LocalNetwork:
-    """`macs` are those of the ports on this host, and `members` is from `group_members`."""
+    """Return the part of the plan that concerns this network on this host.
+
+    `macs` are those of the ports on this host, and `members` is from `group_members`.
+    """
     ports = tuple(port for port in network.ports if port.mac in macs)
     groups = {key: plan.groups.get(key) or Group(key) for port in ports for key in port.group_ids}
     named = {(r.remote_group_id, r.same_network) for group in groups.values() for r in group.rules if r.remote_group_id}

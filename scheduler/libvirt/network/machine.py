@@ -14,7 +14,10 @@ _OURS_OR_GUESTS: Final = ("rst", "rsv", "rsu", "vnet", "vif")
 
 
 async def load_bridge_filter() -> None:
-    """Loading br_netfilter would also put the host's own bridges behind its firewall, so that is switched off again."""
+    """Load br_netfilter unless it is loaded.
+
+    Loading br_netfilter would also put the host's own bridges behind its firewall, so that is switched off again.
+    """
     if _has_bridge_filter():
         return
     keys = (*FILTER_BRIDGED, "bridge/bridge-nf-call-arptables")
@@ -29,7 +32,7 @@ def _has_bridge_filter() -> bool:
 
 
 async def makes_vlans() -> bool:
-    """Tried in a namespace that ends with the attempt."""
+    """Return whether the kernel can make VLAN devices. It is tried in a namespace that ends with the attempt."""
     commands = "link add name lower type bridge\nlink add link lower name upper type vlan id 1"
     try:
         await HOST.run("unshare", "--net", "ip", "-batch", "-", text=commands)

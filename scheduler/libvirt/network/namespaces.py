@@ -93,7 +93,10 @@ class Namespace:
         return done.stdout
 
     async def batch(self, program: str, *lines: str, check: bool = True) -> None:
-        """Commands of `ip`, `bridge` or `tc`. With `check` the first failure ends them; without, failures are ignored."""
+        """Run these commands of `ip`, `bridge` or `tc` in one process.
+
+        With `check` the first failure ends them; without, failures are ignored.
+        """
         if lines:
             await self.run(program, *(() if check else ("-force",)), "-batch", "-", text="\n".join(lines), check=check)
 
@@ -106,7 +109,7 @@ class Namespace:
         return list(json.loads(await self.run("ip", "-json", "-details", *arguments) or "[]"))
 
     def sysctl(self, values: Mapping[str, int | str]) -> None:
-        """Keys are paths below /proc/sys/net."""
+        """Change kernel settings in the namespace. Keys are paths below /proc/sys/net."""
         with self.entered():
             for key, value in values.items():
                 Path("/proc/sys/net", key).write_text(str(value))

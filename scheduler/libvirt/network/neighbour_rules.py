@@ -78,12 +78,15 @@ def surroundings(thing: Router | Balancer, networks: Mapping[str, Network], limi
 
 
 def _inner(thing: Router | Balancer) -> tuple[Interface, ...]:
-    """An external network is left out: each project's router would get entries for the ports of all projects."""
+    """Return the interfaces whose neighbours are known from the plan.
+
+    An external network is left out: each project's router would get entries for the ports of all projects.
+    """
     return thing.inside if isinstance(thing, Router) else thing.interfaces
 
 
 def known_neighbours(around: Surroundings) -> list[Neighbour]:
-    """Next hops come first, then members, then ports."""
+    """Return at most KNOWN_MAX neighbours that get an entry. Next hops come first, then members, then ports."""
     return list(islice(dict.fromkeys(_candidates(around)), KNOWN_MAX))
 
 
@@ -160,7 +163,10 @@ def _links(thing: Router | Balancer, version: int) -> str:
 
 
 def _arp_chains() -> dict[str, list[str]]:
-    """The kernel makes an entry for whoever asks for one of its addresses. Other ARP packets only change entries."""
+    """Return the chains that limit who may ask by ARP.
+
+    The kernel makes an entry for whoever asks for one of its addresses. Other ARP packets only change entries.
+    """
     return {
         "asked": [
             hook("input", 0),
@@ -172,7 +178,10 @@ def _arp_chains() -> dict[str, list[str]]:
 
 
 def _ip_chains(outside: str, *, is_router: bool) -> dict[str, list[str]]:
-    """`update` ends its rule if the set is full and lacks the element."""
+    """Return the chains that limit the neighbours that IP packets create.
+
+    `update` ends its rule if the set is full and lacks the element.
+    """
     # Every machine on a link solicits all routers. Where nobody answers, that must take no place from a gateway.
     unanswered = f'iifname "{outside}" ' if is_router else ""
     chains = {

@@ -60,7 +60,7 @@ def _behind(router: Router, version: int) -> list[Any]:
 
 
 def _forwarded(router: Router) -> dict[tuple[str, str, int], tuple[str, int]]:
-    """Floating address, protocol and port -> fixed address and port."""
+    """Map each forwarded floating address, protocol and port to its fixed address and port."""
     return {
         (each.floating, each.protocol, outer): (each.fixed, inner)
         for each in router.translations

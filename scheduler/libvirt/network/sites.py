@@ -60,7 +60,7 @@ log = structlog.get_logger("scheduler.network")
 
 
 def namespace_of(kind: str, key: str) -> Namespace:
-    """`kind` is `network`, `router` or `balancer`."""
+    """Return the namespace of the thing with the id `key`. `kind` is `network`, `router` or `balancer`."""
     return Namespace(f"{PREFIX}{kind}-{key}")
 
 
@@ -82,7 +82,7 @@ class NetworkNamespace(Generic[W]):
         return next(each for each in (*self.guards, *self.parts) if isinstance(each, kind))
 
     async def apply_guards(self, wanted: object) -> None:
-        """Stops at the first failure."""
+        """Apply each of the namespace's guards. It stops at the first failure."""
         for guard in self.guards:
             await guard.apply(wanted)
 
@@ -118,7 +118,10 @@ async def remove(namespace: Namespace, folder: Path) -> None:
 async def set_up_network(
     site: NetworkNamespace[Any], local: LocalNetwork, own: Peer | None, inside: Mapping[str, Namespace]
 ) -> None:
-    """`inside` has the namespaces of routers and load balancers by their ports' MACs. The other ports are guests'."""
+    """Set up a network's guards, bridge, ports and services on this host.
+
+    `inside` has the namespaces of routers and load balancers by their ports' MACs. The other ports are guests'.
+    """
     namespace, mtu = site.namespace, local.network.mtu
     links = await devices.links_of(namespace)
     macs = {port_device(port.mac): port.mac for port in local.ports}
@@ -161,7 +164,7 @@ async def set_up_leased(site: NetworkNamespace[Any], wanted: Leased) -> None:
 
 
 async def _try_all(*steps: Callable[[], Awaitable[None]]) -> None:
-    """The first failure is raised after the last step."""
+    """Run all steps, even if some fail. The first failure is raised after the last step."""
     errors = []
     for step in steps:
         try:

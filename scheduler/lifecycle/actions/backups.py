@@ -411,7 +411,7 @@ def take_room_beside(room: dict[str, int], disk: DiskFacts) -> bool:
 
 
 async def assert_content(hypervisor: Hypervisor, disk_id: str, expected: BlockMap) -> None:
-    """Refused unless the disk holds exactly these blocks."""
+    """Raise Refused unless the disk holds exactly these blocks."""
     async with exported(hypervisor, disk_id) as vhd:
         found = await block_map(vhd.blocks())
     if found != expected:

@@ -137,7 +137,7 @@ async def eject_iso(job: Job) -> Outcome:
 
 
 async def halt_server(job: Job) -> Outcome:
-    """Cleanly if the guest obeys in time."""
+    """Stop the server: cleanly if the guest obeys in time, or else by cutting its power."""
     subject = await Subject.of(job)
     with trio.move_on_after(SHUTDOWN_S_MAX), contextlib.suppress(HypervisorError):
         await subject.hypervisor.power(subject.server.id, PowerAction.SHUT_DOWN)
@@ -185,7 +185,7 @@ async def prepare_root(job: Job) -> Outcome:
 
 
 async def swap_root(job: Job) -> Outcome:
-    """The next root disk takes the old one's place."""
+    """Put the next root disk in the old one's place."""
     subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server = subject.server
     await subject.verbs.replace_disk(server.id, server.disk_id, subject.disk(Companion.NEXT_ROOT))
@@ -194,7 +194,7 @@ async def swap_root(job: Job) -> Outcome:
 
 
 async def configure_rebuilt(job: Job) -> Outcome:
-    """Firmware, CD, config drive and empty flavor's disks for the new system."""
+    """Set up the firmware, CD, config drive and empty flavor's disks for the new system."""
     subject, image = await Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, hardware = subject.server, _rebuilt_hardware(subject, image)
     await subject.verbs.set_hardware(server.id, hardware)

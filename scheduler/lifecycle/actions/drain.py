@@ -361,7 +361,7 @@ def _submit(job: Job, connection: Connection, plan: MovePlan, failed: list[str],
 
 
 async def failures_of(job: Job, children: list[int]) -> dict[str, str]:
-    """Server id -> why, for those of these moves that failed."""
+    """Return the errors of those of these moves that failed, by server id."""
 
     def read(connection: Connection) -> list[TaskRecord]:
         found = [store.find(connection, TaskRecord, child) for child in children]

@@ -40,7 +40,10 @@ def delays_start(task: TaskRecord) -> bool:
 
 
 async def claim_failover(job: Job) -> Outcome:
-    """No member of an affinity group may be claimed elsewhere alone, so the first one claims for all."""
+    """Claim the planned host.
+
+    No member of an affinity group may be claimed elsewhere alone, so the first one claims for all.
+    """
     tools, data = job.tools, job.data(FailoverData)
 
     def guard(connection: Connection | None) -> None:

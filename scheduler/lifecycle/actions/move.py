@@ -206,7 +206,10 @@ async def move_server(job: Job) -> Outcome:
 
 
 def _has_failed(server: ServerRecord, vm: VmFacts) -> bool:
-    """Then its record must stay active, so that it is started again after the move."""
+    """Return whether a server that should run has crashed.
+
+    Its record must then stay active, so that it is started again after the move.
+    """
     return server.state is ServerState.ACTIVE and not vm.host and vm.ending is Ending.FAILURE
 
 
@@ -245,7 +248,7 @@ async def locate(job: Job, server_id: str) -> tuple[str, PoolInventory, VmFacts]
 async def disks_to_move(
     job: Job, server: ServerRecord, volumes: list[VolumeRecord], inventory: PoolInventory, vm: VmFacts
 ) -> dict[str, str]:
-    """Disk id -> SR of each disk that does not lie where the targets' claims have it."""
+    """Return, by disk id, the new SR of each disk that does not lie where the targets' claims have it."""
     wanted: dict[str, str] = {}
     for owner in (server.id, *(volume.id for volume in volumes)):
         held, target = await job.holds(owner)
@@ -265,7 +268,7 @@ async def disks_to_move(
 
 
 async def settle_move(job: Job) -> Outcome:
-    """The target is what it holds from now on."""
+    """Finish a move in the claims and records: the server holds its target from now on."""
     server, volumes, _ = await read_server(job)
     if not await _has_arrived(job) and job.task.attempt < ARRIVAL_POLLS:
         return Outcome(Event.AGAIN, f"server {server.name} is still arriving in its pool")

@@ -90,7 +90,7 @@ class _Journal:
         await trio.lowlevel.checkpoint()
 
     async def keep_saving(self) -> None:
-        """During a long step. The next `begin`, or the executor, deals with a failure."""
+        """Save the journal regularly during a long step. The next `begin`, or the executor, deals with a failure."""
         while True:
             await trio.sleep(SAVE_EVERY_S)
             try:
@@ -101,7 +101,7 @@ class _Journal:
 
 @asynccontextmanager
 async def _scratch_connection(job: Job, pool_id: str) -> AsyncIterator[Hypervisor]:
-    """Errors leave the block as they are, not in a group."""
+    """Run a scratch connection to the pool during the block. Errors leave the block as they are, not in a group."""
     pool = check_verbs(job.tools.pools.hypervisor(pool_id)).scratch()
     try:
         async with trio.open_nursery() as nursery:

@@ -67,7 +67,10 @@ async def _new_disks(job: Job, server: ServerRecord, wanted: ServerRecord) -> tu
 
 
 def _other_swap(server: ServerRecord, wanted: ServerRecord) -> list[FlavorDisk]:
-    """A swap disk of another size is made anew, because its header has the size."""
+    """Return the swap disk if it has to be replaced.
+
+    A swap disk of another size is made anew, because its header has the size.
+    """
     return [FlavorDisk.SWAP] if server.options.swap_bytes != wanted.options.swap_bytes else []
 
 

@@ -128,7 +128,7 @@ async def forget_server(job: Job) -> Outcome:
 
 
 def free_volumes(connection: Connection, server_id: str) -> None:
-    """Volumes of a server that is no more are attached to nothing. Those that its build was to create are gone."""
+    """Record that a deleted server's volumes are attached to nothing. Those that its build was to create are gone."""
     for volume in server_volumes.unfinished_of(connection, server_id):
         store.remove(connection, VolumeRecord, volume.id)
     for volume in store.all_of(connection, VolumeRecord, server_id=server_id):
@@ -145,7 +145,7 @@ def free_volumes(connection: Connection, server_id: str) -> None:
 
 
 def _keep_server(connection: Connection, task: TaskRecord) -> None:
-    """The server is usable again. The next poll of its pool finds its real power state."""
+    """Record that a server which was not deleted is usable again. The next poll of its pool finds its real power state."""
     if server := store.find(connection, ServerRecord, task.subject):
         state = ServerState.STOPPED if server.pool_id else ServerState.ERROR
         store.change(connection, ServerRecord, server.id, state=state)

@@ -72,7 +72,10 @@ async def _macs_of(job: Job, server: ServerRecord) -> tuple[str, ...]:
 
 
 async def _put_nics_after_revert(job: Job, server: ServerRecord, revert: RevertData) -> None:
-    """The snapshot's NICs may be on networks that the server has left, with addresses that others have by now."""
+    """Give a reverted VM the NICs that the server has now.
+
+    The snapshot's NICs may be on networks that the server has left, with addresses that others have by now.
+    """
     await put_nics(job.tools, server.id, server.pool_id)
     if revert.cards is None:
         return

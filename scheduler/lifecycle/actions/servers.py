@@ -51,13 +51,15 @@ async def read_server(job: Job) -> tuple[ServerRecord, list[VolumeRecord], Group
 
 
 def state_change(server_id: str, state: ServerState, *, shelved: bool = False) -> Change:
-    """Records a server's new state, and clears its fault."""
+    """Return the change that records a server's new state, and clears its fault."""
     return lambda connection: store.change(connection, ServerRecord, server_id, state=state, fault="", shelved=shelved)
 
 
 def assert_identified(inventory: PoolInventory, *ids: str) -> None:
-    """WrongState as long as something in the pool may be what is about to be removed, or a copy of it: an earlier version
-    made it, and it has to be identified first."""
+    """Raise WrongState while something in the pool may be what is about to be removed, or a copy of it.
+
+    An earlier version made such a thing, and it has to be identified first.
+    """
     things: list[VmFacts | DiskFacts] = [*inventory.vms, *inventory.disks]
     claimants = [each for each in things if each.unnamed and each.copy_of in ids]
     if claimants:

@@ -78,7 +78,11 @@ def _arrived(job: Job, volume: VolumeRecord, sr_id: str, event: Event = Event.OK
 
 
 async def claim_volume_target(job: Job) -> Outcome:
-    """ARRIVED if its own SR suits. It comes to the ring if nothing else suits, or from another pool by the default."""
+    """Claim the storage that a volume moves to.
+
+    The outcome is ARRIVED if its own SR suits. It comes to the ring if nothing else suits, or from another pool by the
+    default.
+    """
     volume, data = await read_volume(job), job.data(VolumeMoveData)
     held, target = await job.holds(volume.id)
     if held is None:
@@ -112,7 +116,10 @@ async def claim_volume_target(job: Job) -> Outcome:
 
 
 async def _check_stores(job: Job, share: DiskShare) -> None:
-    """NoValidSr unless the chosen stores of the ring have room for the snapshots too. Those that are away do not count."""
+    """Raise NoValidSr unless the chosen stores of the ring have room for the snapshots too.
+
+    Those that are away do not count.
+    """
     snapshots_bytes, room = sum(each.size_bytes for each in await _snapshots(job)), await room_by_sr(job)
     if snapshots_bytes and any(room[key] < share.size_bytes + snapshots_bytes for key in room.keys() & share.copies):
         raise NoValidSr("the ring has no room for a full copy of each snapshot; see `ringstead volume storage`", {})
@@ -196,7 +203,7 @@ async def _assert_detached(job: Job, volume: VolumeRecord) -> None:
 
 
 async def settle_volume_move(job: Job) -> Outcome:
-    """The copies are the volume and its snapshots from now on. No other pool deletes anything before all have their ids."""
+    """Make the copies the volume and its snapshots. No other pool deletes anything before all have their ids."""
     volume, data = await read_volume(job), job.data(VolumeMoveData)
     verbs = backup_verbs(job.tools.pools.hypervisor(data.pool))
     for index, snapshot_id in enumerate(data.snapshots):

@@ -23,7 +23,7 @@ from scheduler.tasks.tools import Job, Outcome
 
 
 async def copy_snapshot(job: Job) -> Outcome:
-    """The copy has the volume's present size."""
+    """Copy the snapshot to a scratch disk that has the volume's present size."""
     volume, data = await read_volume(job), job.data(VolumeRevertData)
     inventory = await job.tools.pools.poll(data.pool, fresh=True)
     present = {disk.disk_id: disk for disk in inventory.disks}
@@ -39,7 +39,7 @@ async def copy_snapshot(job: Job) -> Outcome:
 
 
 async def exchange_reverted(job: Job) -> Outcome:
-    """The copy is the volume from now on."""
+    """Put the copy in the volume's place."""
     volume_id, pool_id = job.task.subject, job.task.data.pool
     await backup_verbs(job.tools.pools.hypervisor(pool_id)).replace_disk(volume_id, scratch_id(job.task, 0))
     await apply_limits(job.tools, pool_id, [volume_id])

@@ -99,7 +99,10 @@ def _places(
 def _network_of(
     connection: Connection, networks: Sequence[NetworkRecord], address: str, project: str
 ) -> NetworkRecord | None:
-    """The project's own network comes before a shared one."""
+    """Return the network that has a subnet with this address, or None.
+
+    The project's own network comes before a shared one.
+    """
     subnets = (each for network in networks for each in store.all_of(connection, SubnetRecord, network_id=network.id))
     ids = {each.network_id for each in subnets if ip_address(address) in ip_network(each.cidr)}
     found = [each for each in networks if each.id in ids]
@@ -113,7 +116,10 @@ def _network_of(
 
 
 def _reported(connection: Connection, networks: Sequence[NetworkRecord], vm: VmFacts, mac: str, project: str) -> _Place:
-    """A guest's word gets it no address that a member of its project could not ask for."""
+    """Place a NIC by the addresses that its guest reports.
+
+    A guest's word gets it no address that a member of its project could not ask for.
+    """
     found = _places(connection, networks, [address for _, of, address in vm.addresses if of == mac], project)
     if len(found) != 1:
         raise RequestError(
@@ -125,7 +131,7 @@ def _reported(connection: Connection, networks: Sequence[NetworkRecord], vm: VmF
 
 
 def _attach(transaction: TransactionContext, server: ServerRecord, port: PortRecord) -> None:
-    """A standalone port can be older than the records' loss."""
+    """Give the server the existing port with its NIC's MAC. A standalone port can be older than the records' loss."""
     if port.server_id or port.project != server.project:
         raise InUse(f"the VM's MAC {port.mac} is in use by port {port.id} of project {port.project}")
     ports.add_nics(transaction.connection, transaction.new_id, server, [ports.NewNic("", port=port.id)], ())

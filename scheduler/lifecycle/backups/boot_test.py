@@ -143,7 +143,10 @@ async def _book(job: Job, manifest: Manifest) -> Claim:
 
 
 def _spec(job: Job, manifest: Manifest, claim: Claim) -> ServerSpec:
-    """The server gets a config drive, or cloud-init would search the network. User data has run, and is left out."""
+    """Return the specification of the test server.
+
+    The server gets a config drive, or cloud-init would search the network. User data has run, and is left out.
+    """
     record, fields, srs = manifest.record, manifest.server["fields"], {each.disk_id: each.sr_id for each in claim.disks}
     name, repository = f"test of {record.name}", repository_of(job.tools, record)
     root, *disks = (

@@ -51,7 +51,7 @@ def restorable(connection: Connection, name: str, project: str, size_bytes: int)
 
 
 def check_not_backing_up(connection: Connection, volume: VolumeRecord) -> None:
-    """InUse until the backups that Block Storage has accepted are made. Its clients count on that, as in Cinder."""
+    """Raise InUse until the backups that Block Storage has accepted are made. Its clients count on that, as in Cinder."""
     for task in store.all_of(connection, TaskRecord, subject=queue_of(volume.id), state=TaskState.OPEN):
         for backup in store.all_of(connection, BackupRecord, id=Uses.of(task.data).backup, state=BackupState.CREATING):
             if store.find(connection, BackupNotesRecord, backup.id):
@@ -59,7 +59,10 @@ def check_not_backing_up(connection: Connection, volume: VolumeRecord) -> None:
 
 
 def check_overwritable(connection: Connection, volume: VolumeRecord) -> None:
-    """InUse while a backup or clone is being made. Those do not keep the volume busy, and would get its new content."""
+    """Raise InUse while a backup or clone is being made.
+
+    Those do not keep the volume busy, and would get its new content.
+    """
     check_not_backing_up(connection, volume)
     check_no_backup_waits(connection, volume)
     if store.count_of(connection, VolumeRecord, source_volume_id=volume.id, state=VolumeState.CREATING):

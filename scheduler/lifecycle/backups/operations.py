@@ -135,7 +135,7 @@ def with_free_name(connection: Connection, backup: BackupRecord) -> BackupRecord
 
 
 def named_backup(connection: Connection, name: str, project: str) -> BackupRecord:
-    """Locked for this transaction. Raises NoSuchRecord."""
+    """Find a backup by its name, and lock it for this transaction. Raises NoSuchRecord."""
     backup = references.owned(connection, BackupRecord, name, project, lock=True)
     if backup.state is BackupState.DELETED:
         raise store.NoSuchRecord(f"there is no backup {name!r}")

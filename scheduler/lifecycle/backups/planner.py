@@ -94,7 +94,7 @@ def _expire(transaction: TransactionContext, schedule: ScheduleRecord, backups: 
 
 
 def by_source(backups: Iterable[BackupRecord]) -> dict[str, list[BackupRecord]]:
-    """Grouped by the id of their server or volume."""
+    """Group backups by the id of their server or volume."""
     found = defaultdict(list)
     for backup in backups:
         found[backup.source_id].append(backup)

@@ -48,7 +48,11 @@ NEIGHBOURS_MAX: Final = 32
 def begin_recovery(
     transaction: TransactionContext, wanted: BackupRecord, bucket: str, stored: Manifest | None
 ) -> tuple[BackupRecord, TaskRecord | None]:
-    """`stored` is its manifest in this cluster. No task is needed if it is available already. InUse, Busy, RequestError."""
+    """Record a backup from a replica bucket, and submit the task that copies it here.
+
+    `stored` is its manifest in this cluster. No task is needed if it is available already. Raises InUse, Busy,
+    RequestError.
+    """
     connection = transaction.connection
     store.lock_name(connection, wanted.source_id)
     known = store.find(connection, BackupRecord, wanted.id, lock=True)

@@ -81,7 +81,7 @@ def one_disk(backup: BackupRecord, name: str) -> int:
 
 
 def check_networks(pools: Pools, manifest: Manifest, zone: str) -> None:
-    """RequestError if the server was on a pool network that no pool in `zone` has. An empty zone means any."""
+    """Raise RequestError if the server was on a pool network that no pool in `zone` has. An empty zone means any."""
     hosts = set(pools.hosts_in(parse_zone(zone)))
     links = [
         link for link in pools.links.values() if not link.inventory or hosts & {h.uuid for h in link.inventory.hosts}

@@ -189,7 +189,7 @@ def _add_volume(transaction: TransactionContext, original: VolumeRecord, wanted:
 def _add_ports(
     transaction: TransactionContext, source: ServerRecord, server: ServerRecord, *, by_operator: bool
 ) -> dict[str, str]:
-    """Ports like the source's, with new addresses. Returns their MACs, by the source's.
+    """Add ports like the source's, with new addresses. Return their MACs, by the source's.
 
     Only an operator may switch port security off on another project's network, so a member's clone has it on there.
     """

@@ -61,7 +61,10 @@ async def capture(job: Job, pool_id: str, claimed: Sequence[str]) -> CloneData:
 
 
 async def _snapshot(job: Job, hypervisor: Hypervisor) -> Consistency:
-    """A repetition takes all snapshots anew. Raises WrongState if they would be of different instants."""
+    """Snapshot the source's disks, and return how consistent they are.
+
+    A repetition takes all snapshots anew. Raises WrongState if they would be of different instants.
+    """
     data, ids = job.data(CloneData), sources(job.task)
     wanted = [(old, ids[new], f"source of {data.subject_name}") for new, old in data.originals]
     await job.tools.database.transact(job.fenced)

@@ -64,7 +64,10 @@ def save_bmc(
 
 
 def move_bmc(connection: Connection, secrets: PoolSecrets, from_id: str, to_id: str, name: str) -> None:
-    """Between a host and its machine. A login that the new holder has stays, but it gets the time for fencing."""
+    """Move a BMC's record between a host and its machine.
+
+    A login that the new holder has stays, but it gets the time for fencing.
+    """
     if (bmc := store.find(connection, BmcRecord, from_id)) is None:
         return
     if not store.change(connection, BmcRecord, to_id, fence_after_s=bmc.fence_after_s):

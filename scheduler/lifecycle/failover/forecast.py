@@ -28,7 +28,10 @@ async def forecast(tools: Tools, host_ids: Collection[str]) -> FailoverPlan:
 async def plan_for(
     tools: Tools, servers: Sequence[ServerRecord], lost: Collection[str], avoided: Mapping[str, Collection[str]]
 ) -> FailoverPlan:
-    """`avoided` has further hosts that a server does not go to."""
+    """Plan where these servers would restart without the `lost` hosts.
+
+    `avoided` has further hosts that a server does not go to.
+    """
     outlooks = {pool_id: _outlook(tools, pool_id, lost) for pool_id in {server.pool_id for server in servers}}
     stranded = {server.id: why for server in servers if (why := outlooks[server.pool_id].obstacle)}
     stranded |= await _obstacles(tools, servers, lost)

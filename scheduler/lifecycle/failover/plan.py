@@ -88,7 +88,10 @@ def _survives(disk: DiskFacts, gone: Collection[str]) -> bool:
 
 
 def rank(server: ServerRecord) -> tuple[bool, int]:
-    """Lower ones get room first. Stopped servers move only so that they can be started."""
+    """Return a server's rank in a failover.
+
+    Lower ones get room first. Stopped servers move only so that they can be started.
+    """
     return server.state is not ServerState.ACTIVE, server.start_order
 
 

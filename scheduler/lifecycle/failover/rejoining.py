@@ -28,7 +28,7 @@ KEPT_OUT: Final = f"it failed {FAILURES_MAX} times within an hour"
 
 
 def after_failure(before: HostFailuresRecord, now_s: float) -> HostFailuresRecord:
-    """Pure. A failure that is not over counts once."""
+    """Return a host's record of failures after one more. Pure. A failure that is not over counts once."""
     if before.is_down:
         return before
     times_s = (*(each for each in before.times_s if abs(now_s - each) < WINDOW_S), now_s)
@@ -37,7 +37,10 @@ def after_failure(before: HostFailuresRecord, now_s: float) -> HostFailuresRecor
 
 
 def note_failure(connection: Connection, host_id: str, now_s: float, *, is_fenced: bool = False) -> None:
-    """A host is lost, or a fence is about to put it into maintenance. In maintenance it is expected to go down."""
+    """Record that a host is lost, or that a fence is about to put it into maintenance.
+
+    In maintenance it is expected to go down.
+    """
     if store.get(connection, HostRecord, host_id, lock=True).maintenance:
         return
     after = after_failure(store.find(connection, HostFailuresRecord, host_id) or HostFailuresRecord(host_id), now_s)
@@ -48,7 +51,7 @@ def note_failure(connection: Connection, host_id: str, now_s: float, *, is_fence
 
 
 def end_failure(host_id: str, connection: Connection) -> None:
-    """The host has answered for REJOIN_AFTER_S."""
+    """Record that a failed host has answered for REJOIN_AFTER_S, and end the maintenance that its fence began."""
     host = store.get(connection, HostRecord, host_id, lock=True)
     if (failures := store.find(connection, HostFailuresRecord, host_id)) is None:
         return

@@ -51,7 +51,10 @@ def cloud_health(
     backups: Sequence[tuple[ServerRecord | VolumeRecord, str]],
     stranded: Mapping[str, str],
 ) -> CloudHealth:
-    """`backups` are the `backup_problems`. `stranded` says by id why servers of dead hosts are not restarted."""
+    """Judge the health of the cloud.
+
+    `backups` are the `backup_problems`. `stranded` says by id why servers of dead hosts are not restarted.
+    """
     troubled = [(server, cause) for server in facts.records.servers if (cause := _cause(facts, server, stranded))]
     not_running = {server.id for server, _ in troubled}
     single = [each for each in facts.records.servers if each.id in facts.single_copy and not each.options.importing]
@@ -111,7 +114,7 @@ def _of_silent_hosts(facts: CloudFacts) -> Iterator[str]:
 
 
 def backup_words(facts: CloudFacts, servers: Sequence[ServerRecord]) -> str:
-    """Ends a sentence in which these servers have a local disk."""
+    """Return the words on backups that end a sentence in which these servers have a local disk."""
     bare = facts.without_backup(servers)
     if len(bare) in (0, len(servers)):
         return "and no backup" if bare else "but a backup"
@@ -224,7 +227,10 @@ def _of_node_addresses(facts: CloudFacts) -> Iterator[Concern]:
 
 
 def _storages(facts: CloudFacts) -> Iterator[StorageSpace]:
-    """The ring has no space of its own. Thick storage that is used up harms no guest."""
+    """Yield the size and free space of each thin storage.
+
+    The ring has no space of its own. Thick storage that is used up harms no guest.
+    """
     for sr in (sr for link in facts.links.values() if link.inventory for sr in link.inventory.srs):
         if sr.size_bytes > 0 and sr.type != RING and sr.type not in SYSTEM_SR_TYPES and sr.thin is not False:
             name = sr.name if sr.shared or not sr.hosts else f"{sr.name} on {facts.host_name(min(sr.hosts))}"
@@ -266,7 +272,7 @@ def _of_single_copies(facts: CloudFacts, servers: Sequence[ServerRecord]) -> Ite
 
 
 def _of_detached_volumes(facts: CloudFacts) -> Iterator[Concern]:
-    """An attached one counts for its server."""
+    """Advise on detached volumes that have a single copy. An attached one counts for its server."""
     local = {sr.uuid for link in facts.links.values() if link.inventory for sr in link.inventory.srs if not sr.shared}
     found = [each for each in facts.records.volumes if each.sr_id in local and each.state is VolumeState.AVAILABLE]
     if found:

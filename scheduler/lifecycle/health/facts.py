@@ -119,7 +119,7 @@ class CloudFacts:
         return names
 
     def of_database(self, record_id: str) -> str:
-        """Words that follow the name of a database instance's part. Empty for other records."""
+        """Return the words that follow the name of a database instance's part. Empty for other records."""
         part = self.other.parts.get(record_id)
         return f" of {part.owner_text}" if part else ""
 
@@ -133,7 +133,7 @@ class CloudFacts:
 
 
 async def read_facts(tools: Tools, servers: ServerCache) -> CloudFacts:
-    """No pool is asked."""
+    """Read the records, and take what the pools said last. No pool is asked."""
     records = await tools.database.read_cached(read_records, servers)
     other = await tools.database.read_cached(_read_other)
     since_s = (tools.now_s() - FAILOVER_SHOWN_S) // 60 * 60  # in whole minutes, so that the read is cached

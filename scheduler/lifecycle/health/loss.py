@@ -21,7 +21,10 @@ from scheduler.transactions.display_names import displayed
 def servers_without(
     facts: CloudFacts, host_ids: Set[str], targets: Mapping[str, str], stranded: Mapping[str, str], arriving: Set[str]
 ) -> Loss:
-    """`targets` and `stranded` are the plan's. A stopped server is named only if its disk would be lost."""
+    """Describe what would become of servers without these hosts.
+
+    `targets` and `stranded` are the plan's. A stopped server is named only if its disk would be lost.
+    """
     running = [server for server in facts.awake if server.host_id in host_ids or server.id in arriving]
     lines = []
     if local := [s for s in facts.records.servers if s.host_id in host_ids and s.id in facts.single_copy]:
@@ -60,7 +63,10 @@ def _bound_by_cpu(facts: CloudFacts, host_ids: Set[str], running: Sequence[Serve
 
 
 def routers_without(facts: CloudFacts, host_ids: Set[str], voters: Set[str]) -> Loss:
-    """A host needs a majority of `voters` to take a lease, and half of them to keep one. A router's VM is a server."""
+    """Describe what would become of routers and load balancers without these hosts.
+
+    A host needs a majority of `voters` to take a lease, and half of them to keep one. A router's VM is a server.
+    """
     left = sum(host.live for key, host in facts.hosts.items() if key in voters and key not in host_ids)
     can_move, can_stay = 2 * left > len(voters), 2 * left >= len(voters)
     fate = "would move to another host" if can_move else f"would stop: only {left} of {len(voters)} hosts would be left"

@@ -44,7 +44,7 @@ class ImageSettings:
 
 
 def check_labels(properties: Mapping[str, str], tags: Sequence[str] = ()) -> None:
-    """RequestError for properties and tags beyond the limits."""
+    """Raise RequestError for properties and tags beyond the limits."""
     if max(len(properties), len(tags)) > LABELS_MAX:
         raise RequestError(f"an image has at most {LABELS_MAX} properties and {LABELS_MAX} tags")
     if not all(0 < len(key) <= KEY_CHARACTERS_MAX and key.isprintable() for key in (*properties, *tags)):
@@ -55,7 +55,7 @@ def check_labels(properties: Mapping[str, str], tags: Sequence[str] = ()) -> Non
 
 
 def check_minimums(image: ImageRecord, disk_bytes: int, memory_mib: int | None = None) -> None:
-    """RequestError for a disk or memory that is smaller than the image's owner allows."""
+    """Raise RequestError for a disk or memory that is smaller than the image's owner allows."""
     if disk_bytes < image.min_disk_bytes:
         raise RequestError(f"image {image.name} needs a disk of at least {image.min_disk_bytes >> 20:,} MiB")
     if memory_mib is not None and memory_mib < image.min_ram_mib:
@@ -83,7 +83,10 @@ def _boot_properties(image: ImageRecord) -> dict[str, str]:
 
 
 def image_metadata(volume: VolumeRecord) -> Mapping[str, str]:
-    """Volumes of earlier releases, and those that a server's build has made, know only their image's id."""
+    """Return what a volume knows about the image that it was made from.
+
+    Volumes of earlier releases, and those that a server's build has made, know only their image's id.
+    """
     return volume.image_metadata or ({"image_id": volume.image_id} if volume.image_id else {})
 
 

@@ -47,7 +47,7 @@ class Archive:
         await self._store.put(str(BlockName(tier, start_s, sources, self._new_id())), blocks.pack(points))
 
     async def read(self, names: Iterable[BlockName]) -> dict[BlockName, Points]:
-        """Whole blocks, without those that are gone or unreadable."""
+        """Read these blocks whole, without those that are gone or unreadable."""
         found = {}
         for name in names:
             try:
@@ -72,7 +72,10 @@ class Archive:
             del self._unreadable_since_s[name]
 
     async def compact(self, now_s: float) -> None:
-        """Expiry comes first, because it works in a full store. A window that fails holds up no other."""
+        """Delete expired blocks, and merge the others into coarser tiers.
+
+        Expiry comes first, because it works in a full store. A window that fails holds up no other.
+        """
         for name in retention.expired(await self.names(), now_s):
             await self._store.delete(str(name))
         failure = None
@@ -128,7 +131,7 @@ class Archive:
 
 
 def combined(parts: Iterable[tuple[int, Points]], tier: int) -> Points:
-    """Points of this tier and finer ones, each given with its tier, as one `union` in this tier."""
+    """Combine points of this tier and finer ones, each given with its tier, into one `union` in this tier."""
     points, given = NO_POINTS, list(parts)
     for upper in range(tier + 1):
         points = union([*(each for own, each in given if own == upper), downsampled(points, TIERS[upper].step_s)])

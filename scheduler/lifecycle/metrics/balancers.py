@@ -18,7 +18,7 @@ class Reading(NamedTuple):
 
 
 def load_between(before: Reading, after: Reading) -> BalancerLoad:
-    """`after` is the later one. Hosts of earlier releases count no requests."""
+    """Return the load between two readings, of which `after` is the later. Hosts of earlier releases count no requests."""
     same = before.listeners.keys() & after.listeners.keys() if before.host == after.host else ()
     pairs = [(before.listeners[key], after.listeners[key]) for key in same]
 

@@ -48,7 +48,7 @@ def pack(points: Points) -> bytes:
 
 
 def unpack(block: bytes) -> Points:
-    """Checks all of the block. Raises UnreadableBlock, as the functions below do."""
+    """Check and decode a whole block. Raises UnreadableBlock, as the functions below do."""
     return np.concatenate([unpack_page(block[start:stop]) for start, stop in _page_ranges(block)])
 
 

@@ -147,7 +147,10 @@ class Monitor:
                     self.volumes.add(volume, sample.span_s, load)
 
     def _take_balancers(self, fabric: FabricStatus) -> None:
-        """Hosts report the counters with the status of their networks, so no call is needed."""
+        """Add each load balancer's load to its history.
+
+        Hosts report the counters with the status of their networks, so no call is needed.
+        """
         earlier, self._readings = self._readings, {}
         for key, subject in self._subjects.balancers.items():
             host, status = fabric.active.get(key, ""), fabric.balancers.get(key)

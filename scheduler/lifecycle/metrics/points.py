@@ -45,7 +45,10 @@ class Subject(NamedTuple):
 
 
 def series_key(kind: bytes, subject: Measured) -> bytes:
-    """Ends with the letter of its kind. Clients choose ids, so another owner or creation of an id has another key."""
+    """Return the key of a subject's series, which ends with the letter of its kind.
+
+    Clients choose ids, so another owner or creation of an id has another key.
+    """
     name = f"{subject.id}\0{subject.project}\0{subject.created_s:.3f}"
     return hashlib.blake2b(name.encode(), digest_size=15).digest() + kind
 

@@ -73,7 +73,7 @@ class Window(NamedTuple):
 
 
 def parse_names(names: Iterable[str]) -> list[BlockName]:
-    """Names of another form are left out, so their objects are never deleted."""
+    """Parse the names of blocks, and sort them. Names of another form are left out, so their objects are never deleted."""
     matches = filter(None, map(_NAME.fullmatch, names))
     return sorted(BlockName(int(each[1]), int(each[2]), each[3], each[4]) for each in matches)
 

@@ -122,7 +122,7 @@ def adoption_of(
 def _claimants(
     pools: Mapping[str, PoolInventory],
 ) -> tuple[dict[str, list[tuple[str, VmFacts]]], dict[str, list[tuple[str, DiskFacts]]]]:
-    """VMs and disks whose tags name no UUID, by what they claim to be."""
+    """Return the VMs and the disks whose tags name no UUID, by what they claim to be."""
     vms: dict[str, list[tuple[str, VmFacts]]] = {}
     disks: dict[str, list[tuple[str, DiskFacts]]] = {}
     for pool, inventory in pools.items():
@@ -136,8 +136,10 @@ def _claimants(
 
 
 def _disks_to_find(known: Identities, vms: Mapping[str, object]) -> Iterable[tuple[str, str, str, str]]:
-    """(noun, disk id, name, pool id) of each disk that was never identified. A root disk is found with its VM, unless that
-    is gone already: then it is what an interrupted deletion has left."""
+    """Yield the noun, disk id, name and pool id of each disk that was never identified.
+
+    A root disk is found with its VM, unless that is gone already: then it is what an interrupted deletion has left.
+    """
     for volume in known.volumes:
         if not volume.disk_uuid:
             yield "volume", volume.id, volume.name, volume.pool_id

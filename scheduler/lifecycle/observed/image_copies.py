@@ -26,7 +26,10 @@ SWEEP_S: Final = 30.0
 
 
 def needless(disks: Iterable[DiskFacts], image_ids: Collection[str], *, idle: bool) -> set[str]:
-    """Uuids of the copies of deleted images; while no task is open, also of broken uploads and second copies on an SR."""
+    """Return the uuids of needless copies of images.
+
+    Those are the copies of deleted images, and while no task is open also broken uploads and second copies on an SR.
+    """
     found, kept = set(), set()
     for disk in sorted(disks, key=lambda disk: disk.uuid):
         if image_id := cached_image(disk.disk_id):

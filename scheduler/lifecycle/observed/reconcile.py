@@ -146,7 +146,7 @@ class Foreign:
 
 
 def foreign(state: CloudState) -> list[Foreign]:
-    """Everything in the pools that is left alone: VMs, and disks that are in none of them nor in ours."""
+    """Return everything in the pools that is left alone: VMs, and disks that are in none of them nor in ours."""
     found = []
     for pool_id, inventory in state.pools.items():
         found += [

@@ -158,7 +158,10 @@ class Refresher:
         await self._enter_topology(host_records, sr_records)
 
     async def _enter_topology(self, hosts: Mapping[str, HostRecord], srs: Mapping[str, SrRecord]) -> None:
-        """Hosts and SRs of pools seen so far, once more whenever they change; nothing before every pool was seen."""
+        """Enter the hosts and SRs in the topology, and again whenever they change.
+
+        It does nothing until every pool was seen.
+        """
         links = list(self.pools.links.values())
         if self.enter is None or any(link.inventory is None for link in links):
             return
@@ -193,7 +196,7 @@ class Refresher:
     def _set_limits(
         self, hosts: list[Host], srs: list[Sr], host_usage: Iterable[HostUsage], sr_usage: Iterable[SrUsage]
     ) -> None:
-        """Limits that have changed are set; what no pool has now is closed."""
+        """Set the claims' limits that have changed, and close those of hosts and SRs that no pool has now."""
         known_hosts = {usage.limit.host_id: usage.limit for usage in host_usage}
         known_srs = {usage.limit.sr_id: usage.limit for usage in sr_usage}
         host_limits = {h.host_id: HostLimit(h.host_id, h.memory_limit_mib, h.vcpus_limit, h.is_open) for h in hosts}
@@ -298,7 +301,10 @@ def _follow_nodes(
 
 
 def _free_names(connection: Connection, link: PoolLink, hosts: dict[str, HostRecord], srs: dict[str, SrRecord]) -> None:
-    """A reinstalled node is a new host under the old name. The earlier host and its storage become `NAME~ID`."""
+    """Free the names of reinstalled nodes.
+
+    A reinstalled node is a new host under the old name. The earlier host and its storage become `NAME~ID`.
+    """
     if link.inventory is None:
         return
     live = {host.uuid: host.name for host in link.inventory.hosts if host.zone and host.live}

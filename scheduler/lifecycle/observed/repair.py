@@ -56,7 +56,10 @@ POLL_TIMEOUT_S: Final = 60.0
 
 
 async def read_state(tools: Tools, *, fresh: bool = True) -> CloudState:
-    """Everything as it is now; without `fresh` as the pools told last, and no pool that does not answer is waited for."""
+    """Read the records, the claims and the pools' inventories.
+
+    Without `fresh`, the inventories are as the pools told last, and no pool that does not answer is waited for.
+    """
     before = await tools.database.transact(_read)
     claims_before = await tools.database.block(lambda: tuple(tools.claims.all()))
     found, silent = {}, set()

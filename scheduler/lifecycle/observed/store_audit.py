@@ -63,7 +63,10 @@ class StoreAudit:
         self.backups_checked = True
 
     async def check_images(self) -> None:
-        """A ready image without its objects is in error until they are back. Raises ImageUnreadable."""
+        """Put each ready image that lacks its objects in error, and make it ready again once they are back.
+
+        Raises ImageUnreadable.
+        """
         library, transact = self._tools.images, self._tools.database.transact
         if not isinstance(library, SearchableImages):
             return

@@ -267,7 +267,7 @@ def _new_device_places(records: Records, pools: Mapping[str, PoolInventory]) -> 
 
 
 def new_uuids(records: Records, pools: Iterable[PoolInventory]) -> Iterable[Change]:
-    """(kind, id, change) of each record that has another UUID than its VM or disk."""
+    """Yield the kind, id and change of each record that has another UUID than its VM or disk."""
     pools = list(pools)
     vms = {vm.server_id: vm.uuid for each in pools for vm in each.vms if not vm.snapshot_id and not vm.unfinished}
     disks = {disk.disk_id: disk.uuid for each in pools for disk in each.disks if not disk.unfinished}

@@ -95,7 +95,7 @@ def resize_server(
 
 
 def _check_same_disks(transaction: TransactionContext, server: ServerRecord, after: ServerRecord) -> None:
-    """InUse if a resize would add or delete a disk of a server with snapshots, which have the present set."""
+    """Raise InUse if a resize would add or delete a disk of a server with snapshots, which have the present set."""
     is_same = after.flavor_disks.keys() == server.flavor_disks.keys()
     if is_same and after.options.swap_bytes == server.options.swap_bytes:
         return
@@ -257,7 +257,7 @@ def rebuild_server(
 
 
 def check_rebuild(transaction: TransactionContext, server: ServerRecord, image: ImageRecord) -> None:
-    """RequestError or InUse unless the image can replace the root disk."""
+    """Raise RequestError or InUse unless the image can replace the root disk."""
     if not image.is_iso and image.disk_bytes > server.disk_bytes:
         raise RequestError(
             f"image {image.name} needs a root disk of {-(-image.disk_bytes >> 20):,} MiB; resize {server.name} first"

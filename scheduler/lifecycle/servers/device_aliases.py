@@ -17,7 +17,7 @@ from scheduler.records.types import ServerRecord, VolumeRecord
 
 
 def set_device_alias(connection: Connection, server: ServerRecord, volume_id: str, alias: str) -> None:
-    """An empty alias is none. Raises RequestError."""
+    """Set the device name of an attached volume. An empty alias is none. Raises RequestError."""
     if alias and not re.fullmatch(r"(/dev/)?[a-z]{1,8}[0-9]{0,2}", alias):
         raise RequestError(f"{short(alias)!r} is not a device name; write one like /dev/sdf")
     for other in store.all_of(connection, VolumeRecord, server_id=server.id) if alias else ():

@@ -14,7 +14,7 @@ from scheduler.tasks.tools import Job
 
 
 async def read_image(job: Job, image_id: str) -> ImageRecord:
-    """Refused if it was deleted since the request."""
+    """Return the record of a ready image. Raises Refused if it was deleted since the request."""
     image = await job.tools.database.look_up(lambda c: store.find(c, ImageRecord, image_id))
     if image is None or image.state is not ImageState.READY:
         raise Refused(f"image {image_id} no longer exists")
@@ -29,7 +29,7 @@ def disk_from(
 
 
 def root_disk(images: ImageLibrary, server: ServerRecord, image: ImageRecord | None, sr: str) -> DiskSpec:
-    """Empty for an ISO, whose installer fills it."""
+    """Return the specification of a server's root disk. The disk is empty for an ISO, whose installer fills it."""
     if image is None or image.is_iso:
         return DiskSpec(server.disk_id, f"{server.name} root", server.disk_bytes, sr)
     return disk_from(images, image, server.disk_id, f"{server.name} root", sr, server.disk_bytes)
@@ -57,7 +57,10 @@ def data_disks(
 
 
 def hardware(firmware: Firmware, image: ImageRecord | None) -> Hardware:
-    """A template's UEFI variables are for its own firmware only: they may lack the keys that secure boot needs."""
+    """Return the hardware that a server with this firmware gets from its image.
+
+    A template's UEFI variables are for its own firmware only: they may lack the keys that secure boot needs.
+    """
     if image is None:
         return Hardware(firmware)
     template = Template.from_json(image.template).restricted()  # earlier versions stored more

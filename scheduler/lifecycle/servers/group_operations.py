@@ -21,7 +21,7 @@ def create_group(
 
 
 def delete_group(transaction: TransactionContext, name: str, project: str) -> GroupRecord:
-    """The group must be empty. Raises InUse."""
+    """Delete a server group, which must be empty. Raises InUse."""
     group = references.owned(transaction.connection, GroupRecord, name, project, lock=True)
     members = store.count_of(transaction.connection, ServerRecord, group_id=group.id)
     if members:

@@ -38,7 +38,10 @@ def combined(chosen: VirtualHardware, image: VirtualHardware, firmware: Firmware
 
 
 def firmware_for(hardware: VirtualHardware, named: Firmware, *, installs: bool) -> Firmware:
-    """Windows is installed with secure boot. A system on a disk boots only with the firmware that it was installed for."""
+    """Return the named firmware, or else the one that suits the guest.
+
+    Windows is installed with secure boot. A system on a disk boots only with the firmware that it was installed for.
+    """
     is_secure = installs and hardware.is_windows and not hardware.conflict(Firmware.SECURE_BOOT)
     return named or (Firmware.SECURE_BOOT if is_secure else Firmware.DEFAULT)
 
@@ -61,7 +64,7 @@ def is_upgraded(tools: Tools) -> bool:
 
 
 def check_upgraded(tools: Tools, options: ServerOptions | None = None) -> None:
-    """RequestError while nodes can go back to release 0.3, unless these options need nothing newer."""
+    """Raise RequestError while nodes can go back to release 0.3, unless these options need nothing newer."""
     if not is_upgraded(tools) and (options is None or options.drivers_iso or not options.hardware.is_usual):
         raise RequestError("virtual hardware and CDs can be chosen after `ringstead upgrade finish` on every node")
     if options is not None:

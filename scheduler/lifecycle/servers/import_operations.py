@@ -52,7 +52,7 @@ class NewImport:
     nic_model: str = ""
 
     def key(self, machine: Machine) -> str:
-        """The key is the same for a repetition: see `ServerOptions.importing`."""
+        """Return a digest of this import, which is the same for a repetition: see `ServerOptions.importing`."""
         parts = replace(self, networks=dict(sorted(self.networks.items()))), machine.fingerprint
         return hashlib.sha256(repr(parts).encode()).hexdigest()
 
@@ -135,12 +135,12 @@ def finish(connection: Connection, server_id: str, state: ImportState) -> None:
 
 
 def target_of(wanted: NewImport, source: str) -> str:
-    """Our network for one of the source's; empty for the default."""
+    """Return our network for one of the source's; empty for the default."""
     return wanted.networks.get(source) or wanted.networks.get("", "")
 
 
 def check_networks(wanted: NewImport, machine: Machine) -> None:
-    """RequestError if a mapping has no use, or if networks that were apart would all become the default one."""
+    """Raise RequestError if a mapping has no use, or if networks that were apart would all become the default one."""
     if unknown := wanted.networks.keys() - {"", *machine.networks}:
         known = ", ".join(map(repr, machine.networks)) or "none"
         raise RequestError(f"the VM has no network {short(min(unknown))!r}; it has {known}")

@@ -126,7 +126,7 @@ def set_server(
 def delete_server(
     transaction: TransactionContext, name: str, project: str, *, keep_volumes: Sequence[str] = ()
 ) -> tuple[ServerRecord, TaskRecord]:
-    """Whatever is being done with it is given up first."""
+    """Submit a server's deletion, after cancelling its open tasks."""
     server = references.owned(transaction.connection, ServerRecord, name, project, lock=True)
     transaction.not_locked(server)
     task = tasks.open_task(transaction.connection, server.id)
@@ -165,7 +165,7 @@ def migrate_server(
 
 
 def _check_moves_alone(transaction: TransactionContext, server: ServerRecord) -> None:
-    """A server is not asked to leave those that it must share a host with. RequestError."""
+    """Raise RequestError if the server must share its host with others, which it is not asked to leave."""
     group = store.find(transaction.connection, GroupRecord, server.group_id) if server.group_id else None
     if group is None or group.policy != Policy.AFFINITY.value:
         return

@@ -30,7 +30,7 @@ def unfinished_of(connection: Connection, server_id: str) -> list[VolumeRecord]:
 
 
 def finish(connection: Connection, server_id: str) -> None:
-    """The build has succeeded: they are ordinary volumes now."""
+    """Make the volumes of a build that has succeeded ordinary volumes."""
     for volume in unfinished_of(connection, server_id):
         store.change(connection, VolumeRecord, volume.id, state=VolumeState.IN_USE)
 

@@ -137,7 +137,7 @@ class Summaries:
     async def current(
         self, database: Database, pools: Sequence[PoolInventory], project: str, server_id: str
     ) -> Listing:
-        """`read` in a transaction of its own. A list is not repeated until the database or the pools' reports change."""
+        """Run `read` in a transaction of its own. A list is not repeated until the database or the pools' reports change."""
         if len(pools) != len(self._pools) or not all(map(operator.is_, pools, self._pools)):
             seen = _Seen.of(pools)
             self._pools = pools

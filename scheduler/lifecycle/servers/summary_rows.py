@@ -104,7 +104,10 @@ def read_summary_rows(
     where: Mapping[str, str],
     earlier: SummaryRows | None = None,
 ) -> SummaryRows:
-    """`where` has the `project` or `id` that these servers were selected by."""
+    """Read the rows of other tables for these servers.
+
+    `where` has the `project` or `id` that these servers were selected by.
+    """
 
     def by_key(lookup: statements.Lookup, keys: set[str]) -> ByKey:
         found: dict[str, Row | None] = dict.fromkeys(keys)

@@ -255,7 +255,7 @@ def idle_volume(
 def delete_volume(
     transaction: TransactionContext, name: str, project: str, *, with_snapshots: bool = True
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """The volume must not be attached."""
+    """Submit the deletion of a volume, which must not be attached."""
     volume = references.owned(transaction.connection, VolumeRecord, name, project, lock=True)
     task = tasks.open_task(transaction.connection, volume.id)
     if task is not None and task.kind == "volume-delete":
@@ -444,7 +444,7 @@ def newest_snapshot(transaction: TransactionContext, volume: VolumeRecord) -> Sn
 
 
 def _check_unread(transaction: TransactionContext, volume: VolumeRecord, snapshot: SnapshotRecord) -> None:
-    """InUse while the snapshot is copied or backed up. Neither keeps its volume busy."""
+    """Raise InUse while the snapshot is copied or backed up. Neither keeps its volume busy."""
     if store.count_of(transaction.connection, VolumeRecord, source_snapshot_id=snapshot.id, state=VolumeState.CREATING):
         raise InUse(f"snapshot {snapshot.name} is being copied to a new volume; wait until that is done")
     running = store.all_of(transaction.connection, TaskRecord, project=volume.project, state=TaskState.OPEN)

@@ -122,7 +122,10 @@ def as_pem(data: bytes) -> str:
 
 
 def _text_of(data: bytes) -> str:
-    """PEM is ASCII, so UTF-16 only adds zeros, also in part of a file. Pasted text is often indented."""
+    """Return a file's PEM text with stripped lines.
+
+    PEM is ASCII, so UTF-16 only adds zeros, also in part of a file. Pasted text is often indented.
+    """
     return "\n".join(line.strip() for line in data.replace(b"\0", b"").decode("ascii", "ignore").splitlines())
 
 

@@ -52,7 +52,7 @@ class Duplicate(SchedulerError):
 
 
 def check_choice(noun: str, value: str, choices: Any) -> None:
-    """`choices` is a tuple or a Literal. RequestError."""
+    """Raise RequestError unless the value is one of `choices`, which is a tuple or a Literal."""
     words = get_args(choices) or choices
     if value not in words:
         raise RequestError(f"the {noun} {short(value)!r} is not supported; choose {', '.join(filter(None, words))}")

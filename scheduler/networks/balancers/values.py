@@ -16,7 +16,10 @@ _ANY_HOST: Final = "localhost"
 
 
 def _choice(words: str | tuple[str, ...]) -> Any:
-    """The plan has a Literal where a record has text, which `rules.check` has compared with that Literal."""
+    """Return the words untyped.
+
+    The plan has a Literal where a record has text, which `rules.check` has compared with that Literal.
+    """
     return words
 
 
@@ -47,7 +50,10 @@ def listener_of(listener: ListenerRecord, certificates: tuple[str, ...] = ()) ->
 
 
 def pool_of(configuration: Configuration, pool: MemberPoolRecord, reserved: Collection[str] = ()) -> plan.Pool:
-    """Members at `reserved` addresses are left out: an address can become reserved after it was named. Raises ValueError."""
+    """Convert a pool's records to its value in the plan.
+
+    Members at `reserved` addresses are left out: an address can become reserved after it was named. Raises ValueError.
+    """
     members = tuple(
         _member(each)
         for each in configuration.members_of(pool.id)

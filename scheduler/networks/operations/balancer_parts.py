@@ -132,7 +132,10 @@ class Editor:
         raise store.NoSuchRecord(f"pool {pool.name or pool.id} has no health monitor")
 
     def remove(self, part: Part) -> str:
-        """A pool takes its members and monitor along, and leaves its listeners without a pool. Returns the id."""
+        """Remove a part, and return its id.
+
+        A pool takes its members and monitor along, and leaves its listeners without a pool.
+        """
         del self._parts[part.id]
         for listener in self._all(ListenerRecord, part.id):
             self._put(replace(listener, pool_id=""))
@@ -214,11 +217,11 @@ class Editor:
         return pool.id
 
     def change_pool(self, pool: MemberPoolRecord, settings: PoolSettings) -> str:
-        """A pool's protocol can't be changed."""
+        """Change a pool's settings, and return its id. Its protocol can't be changed."""
         return self._put(with_settings(pool if settings.persistence is None else replace(pool, cookie=""), settings))
 
     def add_monitor(self, pool: MemberPoolRecord, wanted: NewMonitor, *, id_: str = "") -> str:
-        """A pool has at most one."""
+        """Add a health monitor to a pool, and return its id. A pool has at most one."""
         http = "HTTPS" if pool.protocol == "HTTPS" else "HTTP"
         usual = http if wanted.settings.path else "UDP-CONNECT" if pool.protocol == "UDP" else "TCP"
         return self.change(self._new(MonitorRecord, id_, pool_id=pool.id, kind=wanted.kind or usual), wanted.settings)

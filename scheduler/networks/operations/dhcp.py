@@ -74,7 +74,10 @@ def set_service_address(connection: Connection, subnet: SubnetRecord, *, require
 
 
 def _lack_of_address(network: NetworkRecord, subnet: SubnetRecord) -> str:
-    """Outside the ranges of a provider network, any address may be that of an unknown machine."""
+    """Return why DHCP can't get an address in the subnet, or "".
+
+    Outside the ranges of a provider network, any address may be that of an unknown machine.
+    """
     return "" if network.vni or has_ranges(subnet) else "DHCP needs an address from an allocation range"
 
 

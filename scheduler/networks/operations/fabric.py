@@ -34,6 +34,6 @@ def bridges_of(link: PoolLink) -> dict[str, str]:
 
 
 def fabric_status(pools: Pools) -> FabricStatus:
-    """Empty in a cluster without libvirt hosts."""
+    """Return what the libvirt hosts said last about their networks. It is empty in a cluster without any."""
     fabric = cluster_fabric(pools)
     return FabricStatus() if fabric is None else fabric.status()

@@ -131,7 +131,7 @@ def remove_port(connection: Connection, router: RouterRecord, port: PortRecord) 
 
 
 def parse_routes(routes: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
-    """Destinations and next hops as they are stored. RequestError."""
+    """Return the routes' destinations and next hops as they are stored. Raises RequestError."""
     return {(str(parse_cidr(destination)), str(parse_address(hop))) for destination, hop in routes}
 
 
@@ -175,7 +175,7 @@ def check_subnets_apart(router: RouterRecord, subnets: Sequence[SubnetRecord]) -
 
 
 def check(connection: Connection, router_id: str) -> None:
-    """InUse or RequestError unless the router's ports, routes and floating addresses fit together."""
+    """Raise InUse or RequestError unless the router's ports, routes and floating addresses fit together."""
     layout = read_own_layout(connection, router_id)
     router, inside, outside = layout.routers[router_id], layout.inside(router_id), layout.outside(router_id)
     check_interface_count(router, len(inside))

@@ -80,7 +80,7 @@ def pool_network(link: PoolLink, network: NetworkRecord) -> NetworkFacts:
 
 
 def check_apart_from_hosts(pools: Pools, network: NetworkRecord) -> None:
-    """Unenforceable if a new network would have security groups where hosts have addresses."""
+    """Raise Unenforceable if a new network would have security groups where hosts have addresses."""
     if network.protection is not Protection.SECURITY_GROUPS or network.vlan:
         return
     for link in pools.links.values():
@@ -131,13 +131,13 @@ def hosts_in(pools: Pools, zone: tuple[int, int] | None) -> list[str]:
 
 
 def require_one(hosts: Collection[str], unfit: Mapping[str, str]) -> None:
-    """Unenforceable, with the first host's reason, if all of these hosts are unfit."""
+    """Raise Unenforceable, with the first host's reason, if all of these hosts are unfit."""
     if hosts and all(host in unfit for host in hosts):
         raise Unenforceable(unfit[next(iter(hosts))])
 
 
 def offering(pools: Pools, template: str, network: str, zone: str, unfit: Mapping[str, str]) -> frozenset[str]:
-    """`Pools.hosts_offering` without the unfit hosts. Unenforceable if that leaves none in the zone."""
+    """Return `Pools.hosts_offering` without the unfit hosts. Raises Unenforceable if that leaves none in the zone."""
     found = pools.hosts_offering(template, network)
     if not unfit:
         return found
@@ -147,7 +147,7 @@ def offering(pools: Pools, template: str, network: str, zone: str, unfit: Mappin
 
 
 def check_unmanaged(connection: Connection, pools: Pools, name: str, project: str) -> None:
-    """RequestError if this is a pool's name or uuid for a managed network: a NIC there would bypass its protection."""
+    """Raise RequestError if this is a pool's name or uuid for a managed network: a NIC there would bypass its protection."""
     if any(same_network(pools, name, each.pool_network) for each in store.all_of(connection, NetworkRecord)):
         raise RequestError(
             f"the pools' network {name!r} is managed by Ringstead: name one from"

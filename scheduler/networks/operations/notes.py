@@ -64,7 +64,7 @@ def check_text(noun: str, text: str) -> str:
 
 
 def check_tags(tags: Collection[str], count_max: int = TAGS_MAX) -> tuple[str, ...]:
-    """Sorted, each once. Raises RequestError."""
+    """Check the tags, and return them sorted, each once. Raises RequestError."""
     if len(tags) > count_max or not all(check_text("tag", tag) and "," not in tag for tag in tags):
         raise RequestError(f"there can be {count_max} tags, and none of them is empty or has a comma")
     return tuple(sorted({*tags}))

@@ -49,7 +49,7 @@ def _pools_with(pools: Pools, network: NetworkRecord) -> list[PoolLink]:
 
 
 def check_mtu_settable(pools: Pools, network: NetworkRecord) -> None:
-    """Unenforceable unless network agents carry all of the network."""
+    """Raise Unenforceable unless network agents carry all of the network."""
     for link in _pools_with(pools, network):
         if not hosts.is_switched(link, network):
             raise Unenforceable(

@@ -32,7 +32,7 @@ def _is_plain_in(pool: PoolRecord, mapped: Collection[str], network: NetworkReco
 
 
 def check_mappable(connection: Connection, pool: PoolRecord, names: Collection[str]) -> None:
-    """RequestError if mapping these names onto the pool's bridges would end something that hosts do for a network."""
+    """Raise RequestError if mapping these names onto the pool's bridges would end something that hosts do for a network."""
     if not names:
         return
     ports.lock(connection)

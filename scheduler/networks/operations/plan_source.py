@@ -58,7 +58,10 @@ class RecordedPlan:
     """By record, because a new certificate may have the id of a deleted one."""
 
     async def whole(self, hosts: Sequence[Peer]) -> BuiltPlan:
-        """Built anew only if something has changed. Before the pool's bridges are known, it would lack their networks."""
+        """Return the whole plan, which is built anew only if something has changed.
+
+        The pool's bridges are read first if they are not known, or the plan would lack their networks.
+        """
         if self.link.inventory is None:
             self.link.inventory = await self.link.hypervisor.inventory()
         with _database_errors():

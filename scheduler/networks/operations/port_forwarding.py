@@ -60,7 +60,10 @@ def find(connection: Connection, floating: FloatingIpRecord, forwarding_id: str)
 def add(
     connection: Connection, forwarding_id: str, floating: FloatingIpRecord, wanted: Forwarding
 ) -> PortForwardingRecord:
-    """The caller holds the lock. RequestError, InUse, Unenforceable."""
+    """Forward ports of a floating address, and return the record.
+
+    The caller holds the lock. Raises RequestError, InUse, Unenforceable.
+    """
     layout = read_layout(connection)
     owner, candidates = _target(connection, layout, floating.project, wanted)
     external, internal = _ranges(wanted)

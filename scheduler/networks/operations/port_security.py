@@ -67,7 +67,10 @@ def security_of(network: NetworkRecord, wanted: bool | None) -> bool | None:
 
 
 def check_consistent(old: PortRecord, new: PortRecord, network: NetworkRecord) -> None:
-    """RequestError or InUse, where Neutron answers with 400 or 409."""
+    """Check that a changed port has port security if it has address pairs or groups.
+
+    Raises RequestError or InUse, where Neutron answers with 400 or 409.
+    """
     if new.address_pairs and (not new.port_security or network.protection is Protection.NONE):
         raise InUse("allowed address pairs need port security; without it a port may send from any address")
     if new.group_ids and not new.port_security:

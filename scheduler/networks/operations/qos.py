@@ -26,7 +26,7 @@ NUMBER_MAX: Final = (1 << 31) - 1
 
 
 def require_hosts(connection: Connection) -> None:
-    """Unenforceable in a cluster that can limit nothing."""
+    """Raise Unenforceable in a cluster without libvirt hosts, which can limit nothing."""
     if not xcp_limits.pool_kinds(connection).has_libvirt:
         raise Unenforceable("bandwidth limits need libvirt hosts, and this cluster has none")
 

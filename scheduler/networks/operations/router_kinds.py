@@ -25,7 +25,7 @@ async def obstacle(pools: Pools, networks: Iterable[NetworkRecord], *, on_hosts:
 
 
 async def require_reach(pools: Pools, networks: Collection[NetworkRecord], *, on_hosts: bool) -> None:
-    """Unenforceable, with the reason, if this kind of router cannot be on all of these networks."""
+    """Raise Unenforceable, with the reason, if this kind of router cannot be on all of these networks."""
     if cluster_fabric(pools) is None:
         if on_hosts:
             raise Unenforceable("this cluster has no libvirt hosts to run the router; create it as a VM")

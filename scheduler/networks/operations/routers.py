@@ -42,7 +42,7 @@ FLOATING_ON_HOSTS_MAX: Final = 2000
 
 
 def external_network(connection: Connection, name: str, project: str) -> NetworkRecord:
-    """Takes the lock. RequestError, and as `find_network`."""
+    """Take the lock, and find an external network. Raises RequestError if it is not external, and as `find_network` does."""
     ports.lock(connection)
     network = references.find_network(connection, name, project)
     if not network.external:
@@ -119,7 +119,7 @@ def address_gateways(connection: Connection, subnet: SubnetRecord) -> None:
 
 
 def check_gateway_apart(external: SubnetRecord, inside: Sequence[Port]) -> None:
-    """InterfacesOverlap if the next hop outside has an address of one of the router's inner subnets."""
+    """Raise InterfacesOverlap if the next hop outside has an address of one of the router's inner subnets."""
     for subnet in (each.subnet for port in inside for each in port.fixed) if external.gateway else ():
         if ip_address(external.gateway) in ip_network(subnet.cidr):
             raise InterfacesOverlap(
@@ -129,14 +129,14 @@ def check_gateway_apart(external: SubnetRecord, inside: Sequence[Port]) -> None:
 
 
 def check_gateways(connection: Connection, router_id: str) -> None:
-    """`check_gateway_apart` for the router as it is recorded."""
+    """Run `check_gateway_apart` for the router as it is recorded."""
     layout = read_own_layout(connection, router_id)
     for each in outside.fixed if (outside := layout.outside(router_id)) else ():
         check_gateway_apart(each.subnet, layout.inside(router_id))
 
 
 def check_routable(subnet: SubnetRecord) -> None:
-    """RequestError if a router can't take the subnet's gateway address because it lies outside."""
+    """Raise RequestError if a router can't take the subnet's gateway address because it lies outside."""
     if has_outer_gateway(subnet):
         raise RequestError(
             f"the gateway {subnet.gateway} is outside subnet {subnet.name}: change it, or connect the router by a port"
@@ -153,7 +153,7 @@ def removable_gateway(connection: Connection, router: RouterRecord) -> PortRecor
 
 
 def check_no_floating(connection: Connection, router: RouterRecord) -> None:
-    """InUse if the router translates a floating address."""
+    """Raise InUse if the router translates a floating address."""
     if attached := store.all_of(connection, FloatingIpRecord, router_id=router.id):
         raise InUse(f"floating address {attached[0].name} needs router {router.name}; detach it first")
 

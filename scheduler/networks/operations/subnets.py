@@ -203,7 +203,10 @@ def check_mtu(mtu: int) -> None:
 
 
 def set_mtu(connection: Connection, network: NetworkRecord, mtu: int) -> NetworkRecord:
-    """The caller has checked that hosts carry it, and holds the lock. RequestError, InUse."""
+    """Change the MTU of a network that no server uses.
+
+    The caller has checked that hosts carry it, and holds the lock. Raises RequestError, InUse.
+    """
     if any(port.server_id for port in store.all_of(connection, PortRecord, network_id=network.id)):
         raise InUse(f"network {network.name} is in use, and its guests would not learn of another MTU")
     network = changed(connection, network, mtu=mtu)
@@ -290,13 +293,18 @@ def create_subnet(
 
 
 def check_outer_gateway(transaction: TransactionContext, subnet: SubnetRecord) -> None:
-    """RequestError while a host can run release 0.3, whose routers and guests would get no default route."""
+    """Raise RequestError for a gateway outside its subnet while a host can run release 0.3.
+
+    Its routers and guests would get no default route.
+    """
     if has_outer_gateway(subnet) and not transaction.is_upgraded():
         raise RequestError("a gateway outside its subnet works only after `ringstead upgrade finish`")
 
 
 def _check_gateway_holder(connection: Connection, subnet: SubnetRecord, gateway: str) -> None:
-    """GatewayInUse if it is an address of another subnet whose holder could then read this subnet's traffic."""
+    """Raise GatewayInUse if the gateway is an address of another subnet whose holder could then read this subnet's
+    traffic.
+    """
     held = store.find(connection, AddressRecord, f"{subnet.network_id}/{gateway}")
     if held is not None and held.subnet_id != subnet.id:
         port = store.find(connection, PortRecord, held.owner_id)
@@ -320,7 +328,11 @@ def _drawn(connection: Connection, network: NetworkRecord, wanted: NewSubnet) ->
 
 
 def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetChange) -> SubnetRecord:
-    """Guests that their config drive configured keep their DNS servers and routes. RequestError, InUse, Unenforceable."""
+    """Change a subnet's settings, and return its record.
+
+    Guests that their config drive configured keep their DNS servers and routes. Raises RequestError, InUse,
+    Unenforceable.
+    """
     values = _changed_values(subnet, change)
     is_in_use = dhcp.is_in_use(connection, subnet)
     was_served = bool(store.count_of(connection, AddressRecord, owner_id=subnet.id))
@@ -397,7 +409,7 @@ def usable_block(cidr: str) -> Block:
 
 
 def check_carried(network: NetworkRecord, block: Block, *, has_libvirt: bool) -> None:
-    """RequestError or Unenforceable unless the network can have a subnet of this IP version."""
+    """Raise RequestError or Unenforceable unless the network can have a subnet of this IP version."""
     _check_room(network, block)
     if block.version == 6 and network.protection is Protection.SECURITY_GROUPS and not has_libvirt:
         raise Unenforceable(f"network {network.name} has security groups, and XCP-ng cannot enforce them on IPv6")

@@ -14,7 +14,10 @@ from scheduler.records.network.balancers import ListenerRecord
 
 
 def balancer_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) -> Iterator[Balancer]:
-    """A disabled one has no listeners. A listener whose certificate can't be decrypted stays closed."""
+    """Yield the plan's load balancers.
+
+    A disabled one has no listeners. A listener whose certificate can't be decrypted stays closed.
+    """
 
     def listener(record: ListenerRecord) -> Listener:
         if any(key not in site.certificates for key, _ in record.certificates):

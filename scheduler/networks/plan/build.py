@@ -31,7 +31,7 @@ BUILDERS: Final[Mapping[str, Callable[[PlanRecords, PlanSettings, Refusals], Ite
 
 
 def build_plan(records: PlanRecords, site: PlanSettings) -> BuiltPlan:
-    """No record makes it fail."""
+    """Build the whole network plan from the records. No record makes it fail."""
     refusals = Refusals()
     parts = {kind: {part.id: part for part in build(records, site, refusals)} for kind, build in BUILDERS.items()}
     metadata_bytes = _bytes_of(parts["metadata"], parts["metadata"])

@@ -85,7 +85,10 @@ def size_bytes(part: Metadata) -> int:
 def _documents(
     server: ServedServer, ports: tuple[Port, ...], settings: GuestServicesRecord, addresses: tuple[tuple[str, str], ...]
 ) -> Mapping[str, bytes]:
-    """Cached, because every change of any record builds the plan again. User data is left out, so it is not kept here."""
+    """Return a server's metadata documents.
+
+    Cached, because every change of any record builds the plan again. User data is left out, so it is not kept here.
+    """
     services = GuestServices(settings, dict(addresses))
     nics = tuple(port.guest_interface(services) for port in ports)
     guest = Guest(server.instance_id, server.hostname, server.public_keys, b"", nics, dict(server.metadata))

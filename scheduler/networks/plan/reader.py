@@ -110,7 +110,10 @@ def _referring_ports(last: PlanRecords, changed: Changed) -> set[str]:
 def _with_ports_of(
     connection: Connection, before: Mapping[str, Sequence[Port]], owners: Collection[str], port_ids: Collection[str]
 ) -> Mapping[str, Sequence[Port]]:
-    """`Layout.ports` with the present ports of these owners. Of their ports, only those of `port_ids` have changed."""
+    """Return `Layout.ports` with the present ports of these owners.
+
+    Of their ports, only those of `port_ids` have changed.
+    """
     if not owners:
         return before
     ports, is_sorted = dict(before), True
@@ -129,7 +132,10 @@ def _with_ports_of(
 def _with_servers(
     before: Mapping[str, ServedServer], ids: Collection[str], found: Mapping[str, ServedServer]
 ) -> Mapping[str, ServedServer]:
-    """Most writes to a server's record change nothing that the plan has."""
+    """Return `before` with the servers of these ids replaced, or itself if they are unchanged.
+
+    Most writes to a server's record change nothing that the plan has.
+    """
     if all(before.get(key) == found.get(key) for key in ids):
         return before
     kept = [each for key, each in before.items() if key not in ids]

@@ -37,7 +37,10 @@ class Refusals:
             return None
 
     def each(self, part_id: str, noun: str, records: Iterable[R], build: Callable[[R], P]) -> tuple[P, ...]:
-        """`attempt` for each record. With an empty `part_id`, each is a part of its own."""
+        """Build a value from each record with `attempt`, and return those that were not refused.
+
+        With an empty `part_id`, each is a part of its own.
+        """
         built = []
         for record in records:
             key = record.id

@@ -17,7 +17,7 @@ _DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 
 
 def router_parts(records: PlanRecords, site: PlanSettings, refusals: Refusals) -> Iterable[Router]:
-    """A router without a port has nothing to run, and is left out."""
+    """Return the plan's routers. A router without a port has nothing to run, and is left out."""
     layout = records.layout
     if not layout.routers:
         return ()

@@ -12,7 +12,10 @@ _ECHO_REQUEST: Final = {4: 8, 6: 128}
 
 
 def judge(scene: Scene, network: Network, port: Port, direction: str, packet: Packet) -> list[Step]:
-    """No step for a port that is not filtered. Raises Ended."""
+    """Return the step that names the rule which allows the packet; none for a port that is not filtered.
+
+    Raises Ended if no rule allows it.
+    """
     if not port.filtered:
         return []
     subject = f"{direction} rules"

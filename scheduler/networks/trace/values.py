@@ -100,7 +100,10 @@ def is_in(address: str, cidr: str) -> bool:
 
 
 def parse_target(text: str, protocol: str) -> Packet:
-    """`ADDRESS:PORT`, `[IPV6]:PORT`, or an address alone for a ping. The packet has no source yet. RequestError."""
+    """Parse `ADDRESS:PORT`, `[IPV6]:PORT`, or an address alone for a ping, into a packet without a source.
+
+    Raises RequestError.
+    """
     if protocol not in ("", *PROTOCOLS):
         raise RequestError(f"protocol {short(protocol)!r} is not one of {', '.join(PROTOCOLS)}")
     found = _ADDRESS_AND_PORT.fullmatch(text := text.strip())

@@ -68,7 +68,7 @@ class _Walk:
         self._say(self._subject(receiver), what)
 
     def _answer(self, receiver: Port, sender: Port, answer: Packet, question: Packet) -> None:
-        """Security groups let answers pass, so only routes can stop them."""
+        """Follow the answer back to the sender. Security groups let answers pass, so only routes can stop them."""
         before, subject = len(self.steps), self._subject(receiver)
         macs = [mac for mac, (_, port) in self.ports.items() if port.owner_id == receiver.owner_id]
         hop = self._route(sorted(macs, key=lambda mac: self.scene.order.get(mac, 0)), answer.destination)
@@ -217,7 +217,10 @@ class _Walk:
         return None if ends is None else replace(answer, source=ends[0], destination=ends[1])
 
     def _balance(self, balancer: Balancer, subject: str, packet: Packet) -> None:
-        """Adds a step for each member that cannot be used. Raises Ended unless one can."""
+        """Follow a packet to a load balancer's members, and add a step for each that cannot be used.
+
+        Raises Ended unless one can.
+        """
         if packet.protocol == "icmp":
             return
         is_udp = packet.protocol == "udp"

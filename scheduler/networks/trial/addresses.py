@@ -197,7 +197,10 @@ class AddressTrial:
 
 
 def _drawing_order(draft: SubnetDraft) -> tuple[bool, int]:
-    """Named blocks first, and then the largest: that order needs the least room in a pool."""
+    """Return the sort key for drawing subnets from pools.
+
+    Named blocks first, and then the largest: that order needs the least room in a pool.
+    """
     if draft.wanted is None or draft.wanted.cidr:
         return False, 0
     return True, draft.wanted.prefix_length

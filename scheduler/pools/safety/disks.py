@@ -120,7 +120,10 @@ def judge(
     damage: str = "",
     lost: tuple[LostRange, ...] = (),
 ) -> DiskSafety:
-    """`copies` is None outside the ring. `host` has the disk's server; without one, the disk must survive any host."""
+    """Judge how safe a disk is.
+
+    `copies` is None outside the ring. `host` has the disk's server; without one, the disk must survive any host.
+    """
     if copies is None:
         return _SHARED if shared else _LOCAL
     found = replace(_judge_copies(copies, host, damage), lost=lost)

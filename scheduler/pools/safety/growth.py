@@ -41,7 +41,10 @@ def keeps_verdict(old: PoolInventory, new: PoolInventory, age_s: float) -> bool:
 
 
 def _without_sums(sr: SrFacts) -> SrFacts:
-    """The sum of the ring's disks comes from the host that spoke last. Hosts may disagree, and no verdict needs it."""
+    """Return the SR's facts without its used and promised bytes.
+
+    The sum of the ring's disks comes from the host that spoke last. Hosts may disagree, and no verdict needs it.
+    """
     return replace(sr, used_bytes=0, virtual_bytes=0)
 
 

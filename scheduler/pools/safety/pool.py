@@ -20,7 +20,7 @@ class PoolDisks:
     """`problem` says why the pool does not answer now, if so."""
 
     def __init__(self, inventory: PoolInventory, problem: str = "", earlier: PoolDisks | None = None) -> None:
-        """The verdicts of `earlier` are taken over where nothing but growth has changed."""
+        """Index the inventory's disks. The verdicts of `earlier` are taken over where nothing but growth has changed."""
         self.inventory = inventory
         self.problem = problem
         self.hosts = {host.uuid: host for host in inventory.hosts}
@@ -67,7 +67,10 @@ class PoolDisks:
         return self._judged[disk_id]
 
     def of_volume(self, volume_id: str, sr_id: str) -> DiskSafety:
-        """Off the ring its storage decides, so a volume that is newer than the inventory is judged too."""
+        """Judge a volume's disk.
+
+        Off the ring its storage decides, so a volume that is newer than the inventory is judged too.
+        """
         sr = self._srs.get(sr_id)
         return self.of_disk(volume_id) if sr is None or sr.type == RING else judge(None, shared=sr.shared)
 

@@ -112,7 +112,10 @@ class JudgedRing:
 
 
 def ring_disks(pool: PoolDisks, names: Mapping[str, str]) -> list[RingDisk]:
-    """`names` has those of servers and volumes by id; a pool keeps the name that a disk was made with."""
+    """Return each disk on the ring with its title, its safety and its running guest.
+
+    `names` has those of servers and volumes by id; a pool keeps the name that a disk was made with.
+    """
     found = []
     for disk, vm in pool.on_ring():
         kind = "server" if disk.server_id else "snapshot" if disk.snapshot_of else "volume"
@@ -197,7 +200,7 @@ def loss_of(pool: PoolDisks, disks: Sequence[RingDisk], hosts: Collection[str]) 
 
 
 def percent(share: float) -> str:
-    """Rounded down, so that only what is done shows as 100%."""
+    """Write a share as a percentage, rounded down, so that only what is done shows as 100%."""
     return f"{int(share * 100)}%"
 
 

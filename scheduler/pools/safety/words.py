@@ -20,23 +20,23 @@ def storage_answer(*, copies: int, shared: bool, is_store: bool) -> str:
 
 
 def listed(names: Sequence[str], word: str = "and") -> str:
-    """`a`, `a and b`, `a, b, c and 5 more`."""
+    """Join names for a sentence: `a`, `a and b`, `a, b, c and 5 more`."""
     shown = [*names[: NAMES_MAX - 1], f"{len(names) - NAMES_MAX + 1:,} more"] if names[NAMES_MAX:] else names
     return f" {word} ".join(filter(None, (", ".join(shown[:-1]), *shown[-1:])))
 
 
 def named(noun: str, names: Sequence[str], singular: str = "", plural: str = "") -> str:
-    """`server a is`, `servers a and b are`."""
+    """Write a noun with names and a verb that agrees: `server a is`, `servers a and b are`."""
     return (f"{noun} {names[0]} {singular}" if len(names) == 1 else f"{noun}s {listed(names)} {plural}").rstrip()
 
 
 def counted(count: int, singular: str, plural: str) -> str:
-    """`1 copy`, `1,200 copies`."""
+    """Write a count with its noun: `1 copy`, `1,200 copies`."""
     return f"{count:,} {singular if count == 1 else plural}"
 
 
 def amount(size_bytes: int) -> str:
-    """`512 bytes`, `4 KiB`, `1.5 GiB`."""
+    """Write a size: `512 bytes`, `4 KiB`, `1.5 GiB`."""
     for unit, shift in (("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)):
         if size_bytes >> shift:
             return f"{size_bytes / (1 << shift):,.1f}".removesuffix(".0") + f" {unit}"
@@ -44,12 +44,15 @@ def amount(size_bytes: int) -> str:
 
 
 def utc_minute(time_s: float) -> str:
-    """`2026-11-26 19:30 UTC`."""
+    """Write a time to the minute: `2026-11-26 19:30 UTC`."""
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def lost_text(ranges: Sequence[LostRange]) -> str:
-    """`4 KiB at offset 8192 and 512 bytes at offset 65536`. Offsets are plain bytes, as `dd` and `debugfs` take them."""
+    """Describe lost ranges: `4 KiB at offset 8192 and 512 bytes at offset 65536`.
+
+    Offsets are plain bytes, as `dd` and `debugfs` take them.
+    """
     shown = [f"{amount(each.length)} at offset {each.offset}" for each in ranges[: NAMES_MAX - 1]]
     if more := ranges[NAMES_MAX - 1 :]:
         shown.append(counted(len(more), "more range", "more ranges"))

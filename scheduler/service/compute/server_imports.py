@@ -87,7 +87,10 @@ async def plan_import(request: PlanImport, context: Context) -> ImportPlan:
 def _same_import(
     connection: Connection, kind: type[ServerRecord], request: BeginImport, chosen: str
 ) -> ServerRecord | None:
-    """The client goes on to fill the server's disks, so the server must be waiting for this very file."""
+    """Find the server that an earlier request for this import has created.
+
+    The client goes on to fill the server's disks, so the server must be waiting for this very file.
+    """
     server = own_record(connection, kind, request, chosen)
     return server if server and server.options.importing == request.wanted.key(request.machine) else None
 

@@ -99,7 +99,10 @@ def visible_image(context: Context, connection: Connection, name: str, project: 
 
 
 def _sees(context: Context, image: ImageRecord) -> bool:
-    """A private image of the cloud itself is for those who may see its pools."""
+    """Return whether the caller may see the image.
+
+    A private image of the cloud itself is for those who may see its pools.
+    """
     kind = "image" if image.project else "pool"
     return is_offered(image, context.caller.project) or context.sees(kind, image.name, image.project)
 

@@ -146,7 +146,7 @@ async def upload_image(request: UploadImage, context: Context) -> ImageRecord:
 
 @contextmanager
 def explained_failures(context: Context) -> Iterator[None]:
-    """Turns what `scheduler.images.receive` raises into ServiceError and RequestError."""
+    """Turn what `scheduler.images.receive` raises into ServiceError and RequestError."""
     try:
         yield
     except receive.TooLarge:

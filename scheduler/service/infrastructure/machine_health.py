@@ -20,7 +20,10 @@ _REMEDY: Final = "see `ringstead machine log {}`, and try again"
 
 
 def machine_concerns(connection: Connection) -> list[Concern]:
-    """Health is asked for every few seconds, so this reads no inventory and no log."""
+    """Return a concern for each failed machine that is not in maintenance.
+
+    Health is asked for every few seconds, so this reads no inventory and no log.
+    """
     column = TABLES[MachineRecord].c
     query = select(column.id, column.name, column.fault, column.in_maintenance).where(column.fault != "")
     return [

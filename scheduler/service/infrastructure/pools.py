@@ -58,7 +58,7 @@ async def add_pool(request: AddPool, context: Context) -> PoolDetails:
 
 
 def _login_and_zone(request: AddPool) -> tuple[str, str, int, int]:
-    """User, `verify`, region and zone, as they are recorded."""
+    """Check the request, and return its user, `verify`, region and zone as they are recorded."""
     zone = parse_zone(request.zone)
     if not is_own_nodes(request.url):
         if zone is None:
@@ -130,7 +130,7 @@ async def _probe(
 
 
 def _refuse_other_pools(context: Context, record: PoolRecord, found: PoolInventory) -> None:
-    """InUse if what answered is there under another name."""
+    """Raise InUse if the pool that answered is recorded under another name."""
     for link in context.pools.links.values():
         uuid = link.known.pool if link.inventory is None else link.inventory.pool
         if link.record.id != record.id and uuid == found.pool:
@@ -298,7 +298,7 @@ def _removable(request: RemovePool, transaction: TransactionContext) -> PoolReco
 
 
 def _resources_of(connection: Connection, pool_id: str) -> list[str]:
-    """Ids of the hosts and SRs of a pool."""
+    """Return the ids of the hosts and SRs of a pool."""
     hosts = store.all_of(connection, HostRecord, pool_id=pool_id)
     return [host.id for host in hosts] + [sr.id for sr in store.all_of(connection, SrRecord, pool_id=pool_id)]
 

@@ -20,7 +20,10 @@ PROJECTS_NAMED_MAX: Final = 3
 
 
 def records_concerns(connection: Connection) -> list[Concern]:
-    """Health is asked for every few seconds, so this reads only the projects' sums."""
+    """Return concerns about a large database, and about projects near their quota of it.
+
+    Health is asked for every few seconds, so this reads only the projects' sums.
+    """
     concerns = []
     if connection.dialect.name == "sqlite" and (found := space.measure(connection)).size_bytes >= WARNING_BYTES:
         concerns.append(_of_size(found, project_bytes.by_project(connection)))

@@ -48,7 +48,7 @@ def _owner(connection: Connection, port: Port) -> tuple[str, str]:
 def _details(
     connection: Connection, records: Sequence[FloatingIpRecord], layout: Layout, router: RouterDetails | None
 ) -> Iterator[FloatingIpDetails]:
-    """Floating IPs of one router, or without any."""
+    """Yield the details of floating IPs that have one router, or none."""
     by_id = {port.record.id: port for port in layout.all_ports()}
     ordered = sorted((record for _, record in layout.forwardings), key=lambda one: (one.external_min, one.protocol))
     forwardings = grouped(ordered, lambda one: one.floating_id)

@@ -80,7 +80,10 @@ def visible_networks(context: Context, project: str, networks: Iterable[NetworkR
 
 
 def _vlan_task(pools: Pools) -> VlanData:
-    """A VLAN is created in the pools that answer and make VLANs. Unreachable if none answers."""
+    """Return the data of the task that creates a VLAN in the pools that answer and make VLANs.
+
+    Raises Unreachable if none answers.
+    """
     up = [pool_id for pool_id, link in pools.links.items() if not link.problem]
     if not up:
         raise Unreachable("no pool answers; `ringstead pool list` says why")

@@ -44,7 +44,7 @@ def pluggable_server(transaction: TransactionContext, name: str, project: str) -
 
 
 def require_fit(server: ServerRecord, unfit: dict[str, str]) -> None:
-    """Unenforceable if the server's host is among the unfit."""
+    """Raise Unenforceable if the server's host is among the unfit."""
     if server.host_id in unfit:
         raise Unenforceable(f"server {server.name} cannot join that network where it is: {unfit[server.host_id]}")
 

@@ -154,7 +154,7 @@ async def find_router(context: Context, name: str, project: str) -> RouterRecord
 
 
 async def require_reach(context: Context, router: RouterRecord, network: NetworkRecord, *, outside: bool) -> None:
-    """Unenforceable unless a host can run the router with this network too, or with it as its external one."""
+    """Raise Unenforceable unless a host can run the router with this network too, or with it as its external one."""
     layout = await context.read(lambda c: read_own_layout(c, router.id))
     kept = [port.network for port in layout.all_ports() if not (outside and port.network.id == router.network_id)]
     await router_kinds.require_reach(context.pools, [*kept, network], on_hosts=router.on_hosts)

@@ -51,7 +51,7 @@ def _details(connection: Connection, record: VolumeTypeRecord) -> VolumeTypeDeta
 
 
 def _changed_specs(present: Mapping[str, str], change: Mapping[str, str | None]) -> dict[str, str]:
-    """RequestError for a spec that promises what no pool does."""
+    """Return the extra specs after the change. Raises RequestError for a spec that promises what no pool does."""
     added = {key: value for key, value in change.items() if value is not None}
     for key, value in added.items():
         if not _SPEC_KEY.fullmatch(key):

@@ -83,7 +83,7 @@ def _compact_answer(text: str) -> tuple[Any] | None:
     scalars: dict[str, object] = {}
 
     def numbered(match: re.Match[str]) -> str:
-        """JSON has no times, so each gets a number that the decoder looks up."""
+        """Replace a scalar by a number. JSON has no times, so each gets a number that the decoder looks up."""
         scalars[number := str(len(scalars))] = _SCALARS[match[1]](match[2])
         return number
 

@@ -75,8 +75,11 @@ class HostConnection(http.client.HTTPConnection):
         deadline: float,
         trust: Trust | None = None,
     ) -> None:
-        """`deadline` is of `time.monotonic`; move it with `extend` before each exchange. Without `trust`, only the settings
-        say whom to trust."""
+        """Prepare the connection.
+
+        `deadline` is of `time.monotonic`; move it with `extend` before each exchange. Without `trust`, only the
+        settings say whom to trust.
+        """
         super().__init__(address.host, address.port)
         self._address = address
         self._settings = settings
@@ -247,11 +250,14 @@ class RpcTransport(xmlrpc.client.Transport):
         return self._held is not None and self._held.is_idle()
 
     async def request_in_place(self, request_body: bytes) -> Any:
-        """`request` without a thread, while `is_open`. The caller limits its time, and aborts after cancelling."""
+        """Send a request like `request`, but without a thread, while `is_open`.
+
+        The caller limits its time, and aborts after cancelling.
+        """
         return await self._post(b"/", b"text/xml", request_body, self._parsed)
 
     async def request_json(self, method: str, args: Sequence[Any]) -> Any:
-        """`request_in_place` over JSON-RPC, with its one answer."""
+        """Make a call like `request_in_place` over JSON-RPC, and return its one answer."""
         call = json_rpc.write_call(method, args)
         if answer := await self._post(json_rpc.PATH, b"application/json", call, json_rpc.read_answer):
             return answer

@@ -76,7 +76,10 @@ def _host_load(values: Mapping[str, float]) -> Load:
 
 
 def _vm_load(values: Mapping[str, float]) -> Load:
-    """`memory` is in bytes, but the guest tools' `memory_internal_free` is in KiB."""
+    """Return a VM's load from one row of measurements.
+
+    `memory` is in bytes, but the guest tools' `memory_internal_free` is in KiB.
+    """
     memory_bytes, free_kib = values.get("memory"), values.get("memory_internal_free", 0.0)
     used_bytes = None if memory_bytes is None else max(0.0, memory_bytes - free_kib * KIB)
     return Load(_sum(values, _CPU), used_bytes, *(_sum(values, pattern) for pattern in _VM_RATES))

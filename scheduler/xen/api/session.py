@@ -105,7 +105,7 @@ class Whereabouts:
             return self._known[0]
 
     def all(self) -> list[Address]:
-        """Everywhere to ask, the likely master first."""
+        """Return all addresses to ask, the likely master first."""
         with self._lock:
             return list(self._known)
 
@@ -176,7 +176,10 @@ class Worker:
         return is_at_master and self._transport is not None and self._transport.is_open
 
     async def call_in_place(self, method: str, args: Sequence[Any]) -> Any:
-        """`call` from trio, while `is_ready`. After SessionLost or WrongMaster the call was not done."""
+        """Make a call like `call`, but from trio, while `is_ready`.
+
+        After SessionLost or WrongMaster the call was not done.
+        """
         assert self._transport is not None
         full, as_json = (self.handle()[1], *args), method == "event.from" and self._tries_json
         try:
@@ -301,7 +304,10 @@ class Worker:
         return session
 
     def _check_pool(self, session: XenAPI.Session, address: Address, deadline: float) -> None:
-        """A host may have left the pool since, and kept its certificate and password."""
+        """Log out and raise unless the host belongs to the known pool.
+
+        A host may have left the pool since, and kept its certificate and password.
+        """
         try:
             pools = self._send(session, "pool.get_all", (), deadline)
             if not pools or self._send(session, "pool.get_uuid", pools[:1], deadline) != self.trust.known.pool:
@@ -387,7 +393,7 @@ class PoolSession:
         return (await self._in_slot(method, args, timeout_s))[1]
 
     async def call_with_login(self, method: str, *args: Value) -> tuple[Address, str, Any]:
-        """`login` and `call` in one request: the master, the session that it has just accepted, and the answer."""
+        """Do `login` and `call` in one request. Return the master, the session that it has just accepted, and the answer."""
         worker, result = await self._in_slot(method, args, None)
         return *worker.handle(), result
 

@@ -54,7 +54,7 @@ async def unknown(_task: str, _seconds: float) -> None:
 
 
 def nothing(_done: float) -> None:
-    """Progress that nobody looks at."""
+    """Ignore a report of progress."""
 
 
 def plain_result(text: str) -> str:

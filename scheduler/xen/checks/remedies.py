@@ -133,7 +133,7 @@ _TEXT_CHARS_MAX: Final = 600
 
 
 def remedy(error: Exception, pool: str) -> str:
-    """The remedy is never empty."""
+    """Return what an operator can do about the error. It is never empty."""
     found = _BY_CODE.get(getattr(error, "code", "")) or next(
         text for kind, text in _BY_CLASS if isinstance(error, kind)
     )

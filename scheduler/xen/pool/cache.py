@@ -65,8 +65,10 @@ class PoolCache:
         return self.tables[name].get(ref)
 
     def keys(self, name: str, key: Key, cluster: str) -> Mapping[str, str]:
-        """`key` of each object of a class, by reference. It is computed once for each change, not at each of the many
-        looks that a build takes."""
+        """Return `key` of each object of a class, by reference.
+
+        It is computed once for each change, not at each of the many looks that a build takes.
+        """
         known = self._keys.setdefault(name, {})
         if (key, cluster) not in known:
             known[key, cluster] = {ref: key(record, cluster) for ref, record in self.tables[name].items()}

@@ -58,7 +58,7 @@ class Certificates:
         self._failures.clear()
 
     def suspect(self, ref: str) -> None:
-        """A host was refused: it may have a new certificate."""
+        """Have a refused host's certificate fetched again: it may have a new one."""
         self._asked_at.pop(ref, None)
 
     def is_stale(self, ref: str) -> bool:

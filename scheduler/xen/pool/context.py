@@ -210,7 +210,7 @@ class Context:
         await self.put_tags(class_name, ref, {**(marks or {}), tags.UUID: uuid})
 
     async def sign_new(self, class_name: str, ref: str) -> None:
-        """`sign` for an object that was just created with all its other tags."""
+        """Sign, like `sign`, an object that was just created with all its other tags."""
         await self._add_tag(class_name, ref, tags.UUID, await self.uuid(class_name, ref))
 
     async def sign_moved(self, cache: Owned, *only: str) -> bool:
@@ -227,7 +227,10 @@ class Context:
         return bool(todo)
 
     async def _add_tag(self, class_name: str, ref: str, key: str, value: str) -> None:
-        """Adding what is there is an error: another look at the pool may write the same tag at this moment."""
+        """Add a tag, and replace one with that key.
+
+        Adding what is there is an error: another look at the pool may write the same tag at this moment.
+        """
         try:
             await self.call(f"{class_name}.add_to_other_config", ref, key, value)
         except HypervisorError as error:
@@ -241,7 +244,7 @@ class Context:
                     raise
 
     async def _remove_tag(self, class_name: str, ref: str, key: str) -> None:
-        """Removing what is not there is no error in XenAPI, so this can be said twice."""
+        """Remove a tag. Removing what is not there is no error in XenAPI, so this can be said twice."""
         try:
             await self.call(f"{class_name}.remove_from_other_config", ref, key)
         except NoAnswer:

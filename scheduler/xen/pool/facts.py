@@ -84,7 +84,7 @@ def is_reported(vm: Record, cluster: str) -> bool:
 
 
 def attached_hosts(cache: PoolCache, sr: Record) -> list[str]:
-    """References of the hosts that have an SR plugged."""
+    """Return the references of the hosts that have an SR plugged."""
     pbds = (cache.record("PBD", ref) for ref in refs(sr, "PBDs"))
     return [text(pbd, "host") for pbd in pbds if pbd is not None and pbd.get("currently_attached") is True]
 

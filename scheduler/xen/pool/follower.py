@@ -196,7 +196,7 @@ class Follower:
         return self._problems.get(host_ref) if self._silences.get(host_ref, 0) >= SILENCES else None
 
     def try_again(self) -> None:
-        """The login or the trust has changed: earlier failures say nothing any more."""
+        """Forget earlier failures and retry at once, because the login or the trust has changed."""
         self._certificates.forget()
         for ref, problem in self._problems.items():
             if isinstance(problem, CertificateRefused):

@@ -110,7 +110,10 @@ def owned(cache: PoolCache, cluster: str) -> Owned:
 
 
 def _proof(vm: Record, cluster: str) -> str:
-    """Most VMs are plainly ours or plainly not, and need no second look."""
+    """Return _DOUBTFUL if a VM's owner needs a second look, or else "".
+
+    Most VMs are plainly ours or plainly not, and need no second look.
+    """
     if not tags.ours(vm, cluster):
         return _DOUBTFUL if tags.BIRTH.fullmatch(str(vm.get("name_label"))) else ""
     return "" if _named(vm) and not tags.is_snapshot(vm) else _DOUBTFUL
@@ -245,7 +248,7 @@ def _unlabelled(seen: Owned, cluster: str) -> dict[str, dict[str, str]]:
 
 
 def _placed(seen: Owned, vbds: list[Record], vdis: Mapping[str, Record], cluster: str) -> dict[str, dict[str, str]]:
-    """VDIs in VMs and snapshots of ours at VBDs that say which disk they hold, and those tags."""
+    """Return the VDIs in VMs and snapshots of ours at VBDs that say which disk they hold, with those tags."""
     found: dict[str, dict[str, str]] = {}
     for vbd in vbds:
         vm = seen.record("VM", str(vbd.get("VM")))

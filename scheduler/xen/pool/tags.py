@@ -67,7 +67,7 @@ def ours(record: Record, cluster: str) -> dict[str, str]:
 
 
 def _config(record: Record, cluster: str) -> Mapping[str, object]:
-    """`ours` without the copy, for reading a tag or two."""
+    """Return our tags like `ours`, but without the copy, for reading a tag or two."""
     config = record.get("other_config")
     return config if isinstance(config, (dict, Mapping)) and config.get(CLUSTER) == cluster else {}
 

@@ -201,7 +201,7 @@ class Building:
         return vm
 
     async def _own_disks(self, vm: str) -> list[tuple[str, str]]:
-        """(VBD, VDI) of each disk in a VM, by device number."""
+        """Return the VBD and VDI of each disk in a VM, by device number."""
         cache = await self._context.now()
         record = cache.record("VM", vm)
         return [(ref, text(vbd, "VDI")) for ref, vbd in vbds_of(cache, record)] if record is not None else []

@@ -129,7 +129,7 @@ class Disks:
         return ref
 
     async def unmark(self, ref: str) -> None:
-        """The disk is whole."""
+        """Remove the tag that marks a disk as unfinished."""
         await self._context.drop_tag("VDI", ref, tags.UNFINISHED)
 
     async def _create(

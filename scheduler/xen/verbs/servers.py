@@ -215,7 +215,10 @@ class Servers:
             undo.forget()
 
     async def _unpause(self, ref: str) -> None:
-        """A plain call is cheaper than a task, but holds a session until the VM's host answers. Half of them stay free."""
+        """Unpause a VM.
+
+        A plain call is cheaper than a task, but holds a session until the VM's host answers. Half of them stay free.
+        """
         if self._unpausing >= self._context.session.settings.sessions // 2:
             await self._context.task("VM.unpause", ref)
             return

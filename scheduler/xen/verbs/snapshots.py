@@ -40,7 +40,7 @@ class Snapshots:
         return None
 
     def _volumes(self, cache: PoolCache, vm: Record) -> list[tuple[str, Record, str]]:
-        """(VBD, VDI record, VDI) of disks in a VM that are not its own."""
+        """Return the VDI's reference, the VBD's record and the disk id of each disk in a VM that is not its own."""
         found = []
         for _, vbd in vbds_of(cache, vm):
             ref = text(vbd, "VDI")

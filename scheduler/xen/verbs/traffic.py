@@ -128,7 +128,7 @@ def _nics_by_host(
 
 
 def _is_address(written: str) -> bool:
-    """NICs of earlier versions have none until their next update."""
+    """Return whether the text is an IPv4 address. NICs of earlier versions have none until their next update."""
     try:
         IPv4Address(written)
     except ValueError:
@@ -137,7 +137,10 @@ def _is_address(written: str) -> bool:
 
 
 def _parent_bridge(cache: PoolCache, host: str, network: Record) -> str:
-    """The flows of a VLAN are in the bridge of its interface, and `dump-flows` does not look that up."""
+    """Return the bridge that has a network's flows on a host.
+
+    The flows of a VLAN are in the bridge of its interface, and `dump-flows` does not look that up.
+    """
     own = [pif for pif in cache.table("PIF").values() if text(pif, "host") == host]
     devices = {text(pif, "device") for pif in own if cache.record("network", text(pif, "network")) is network}
     for pif in own:
@@ -157,7 +160,10 @@ def is_bonded(cache: PoolCache, host: str, network: str, device: str) -> bool:
 
 
 def _ports(cache: PoolCache, host: str, network: Record) -> Iterator[tuple[str, ...]]:
-    """Whatever changes when a network's switch ports on a host are made anew. A port's entry starts with its bridge."""
+    """Yield whatever changes when a network's switch ports on a host are made anew.
+
+    A port's entry starts with its bridge.
+    """
     yield _life(cache.record("host", host))
     for ref in refs(network, "VIFs"):
         vif = cache.record("VIF", ref) or {}
@@ -341,12 +347,15 @@ class Traffic:
         return wanted
 
     def _cookie(self, bridge: str, flow: Flow, ports: str) -> str:
-        """`add-rule` first deletes the flows with its cookie. So a drop for new ports gets a new one, and leaves no gap."""
+        """Return the cookie of a flow.
+
+        `add-rule` first deletes the flows with its cookie. So a drop for new ports gets a new one, and leaves no gap.
+        """
         named = f"{bridge} {encode_flows((flow,))}{'' if flow.mac or flow.allow else ports}"
         return self._prefix + hashlib.sha256(named.encode()).hexdigest()[:11]
 
     async def _dump(self, host: str, bridge: str) -> dict[str, tuple[int, bool]]:
-        """Our cookies in a switch, each with its flows' priority and whether they allow."""
+        """Return our cookies in a switch, each with its flows' priority and whether they allow."""
         answer = await self._call(host, "dump-flows", {"bridge": bridge})
         try:
             found = _DUMPED.findall(json.loads(answer)["stdout"])

@@ -93,7 +93,7 @@ class TransferConnection:
         """How much longer than STALL_S the first byte of the answer's body may take."""
 
     def abort(self) -> None:
-        """Any thread may call this."""
+        """Make the transfer fail now. Any thread may call this."""
         self._connection.abort()
 
     def _time(self) -> None:
@@ -243,7 +243,7 @@ class Transfers:
         return results[0]
 
     async def _watch(self, address: Address, task: str) -> None:
-        """Ends only by raising why an export will send nothing."""
+        """Watch an export's task and host. It ends only by raising why the export will send nothing."""
         while True:
             await trio.sleep(WATCH_S)
             if await self._has_succeeded(task, "export_raw_vdi"):

@@ -118,7 +118,7 @@ def assert_can_evacuate(call: Call, host: Row) -> None:
 
 @message("host.declare_dead(host: host ref) -> void")
 def declare_dead(call: Call, host: Row) -> None:
-    """An operator says that a host is gone: its VMs are halted in the records, free to start elsewhere."""
+    """Take an operator's word that a host is gone: its VMs are halted in the records, free to start elsewhere."""
     if host is call.pool.master:
         raise Failure("HOST_IS_LIVE", host.ref)
     if host.ref not in call.pool.dead and call.pool.is_live(host):
@@ -225,7 +225,7 @@ def reset_server_certificate(call: Call, host: Row) -> None:
 
 @message("host.call_plugin(host: host ref, plugin: string, fn: string, args: (string -> string) map) -> string")
 def call_plugin(call: Call, host: Row, plugin: str, fn: str, args: Mapping[str, str]) -> str:
-    """XCP-ng's rules of traffic; no other plug-in is installed, and on XenServer none."""
+    """Call XCP-ng's plug-in for rules of traffic. No other plug-in is installed, and on XenServer none."""
     call.pool.reach(host)
     if plugin == traffic.PLUGIN and traffic.has_plugin(host):
         return traffic.call(call.pool, host, fn, args)

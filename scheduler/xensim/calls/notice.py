@@ -21,7 +21,7 @@ _CLASS_OF: Final = {"VM": "VM", "Host": "host", "SR": "SR", "Pool": "pool", "VDI
     asynchronous=False,
 )
 def create(call: Call, name: str, priority: int, cls: str, obj_uuid: str, body: str) -> Row:
-    """Something for the operators to read, about an object."""
+    """Create a message about an object, for the operators to read."""
     if cls in _CLASS_OF:
         about = call.database.by_uuid(_CLASS_OF[cls], obj_uuid)
         return call.pool.announce(name, cls, about, body, priority)

@@ -15,7 +15,7 @@ def sync_database(call: Call) -> None:
 
 @message("pool.designate_new_master(host: host ref) -> void")
 def designate_new_master(call: Call, host: Row) -> None:
-    """Another host answers for the pool from now on; sessions end with the old one."""
+    """Make another host answer for the pool from now on. Sessions end with the old one."""
     call.pool.reach(host)
     if host is call.pool.master:
         return
@@ -30,19 +30,19 @@ def recover_slaves(call: Call) -> list[Row]:
 
 @message("pool.get_license_state(self: pool ref) -> (string -> string) map")
 def get_license_state(call: Call, pool: Row) -> dict[str, str]:
-    """Nothing here is licensed."""
+    """Return a fixed answer: nothing here is licensed."""
     return {"edition": "xcp-ng", "expiry": "never"}
 
 
 @message("pool.certificate_list() -> string set")
 def certificate_list(call: Call) -> list[str]:
-    """No certificate was installed."""
+    """Return an empty list: no certificate was installed."""
     return []
 
 
 @message("pool.ha_failover_plan_exists(n: int) -> bool", asynchronous=False)
 def ha_failover_plan_exists(call: Call, count: int) -> bool:
-    """High availability is not served."""
+    """Raise Failure HA_NOT_ENABLED: high availability is not served."""
     raise Failure("HA_NOT_ENABLED")
 
 
@@ -50,5 +50,5 @@ def ha_failover_plan_exists(call: Call, count: int) -> bool:
     "pool.get_guest_secureboot_readiness(self: pool ref) -> enum pool_guest_secureboot_readiness", asynchronous=False
 )
 def get_guest_secureboot_readiness(call: Call, pool: Row) -> str:
-    """Ready, unless the pool's `other_config` has `sim:no-uefi-certificates`."""
+    """Answer `ready`, unless the pool's `other_config` has `sim:no-uefi-certificates`."""
     return "not_ready" if "sim:no-uefi-certificates" in pool["other_config"] else "ready"

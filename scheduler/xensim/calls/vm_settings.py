@@ -257,7 +257,7 @@ VIFS_MAX = 7
 
 @message("VM.compute_memory_overhead(vm: VM ref) -> int")
 def compute_memory_overhead(call: Call, vm: Row) -> int:
-    """Memory that a VM needs of the hypervisor beyond its own."""
+    """Return the memory that a VM needs of the hypervisor beyond its own."""
     return memory.overhead_bytes(vm)
 
 
@@ -270,6 +270,6 @@ def maximise_memory(call: Call, vm: Row, total: int, approximate: bool) -> int:
 
 @message("VM.call_plugin(vm: VM ref, plugin: string, fn: string, args: (string -> string) map) -> string")
 def call_plugin(call: Call, vm: Row, plugin: str, fn: str, args: Mapping[str, str]) -> str:
-    """No plugin is installed."""
+    """Raise Failure XENAPI_MISSING_PLUGIN: no plugin is installed."""
     call.pool.reach(guest.host_of(call.pool, vm))
     raise Failure("XENAPI_MISSING_PLUGIN", plugin)

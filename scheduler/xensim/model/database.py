@@ -207,7 +207,9 @@ class Database:
         return self._tables[cls][ref]
 
     def changes_since(self, generation: int, *, lossy: bool = False) -> Changes:
-        """Rows changed or removed after a generation. Raises Failure EVENTS_LOST when removals since are forgotten.
+        """Return the rows that were changed or removed after a generation.
+
+        Raises Failure EVENTS_LOST when removals since are forgotten.
 
         `lossy` is for who asks after each change, and so misses nothing whatever clients are told.
         """

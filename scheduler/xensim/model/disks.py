@@ -78,7 +78,7 @@ class Disks:
             os.close(descriptor)
 
     def extents(self, key: str) -> list[tuple[int, int]]:
-        """(start, end) of what is not a hole, ascending."""
+        """Return the start and end of each range that is not a hole, ascending."""
         with self._path(key).open("rb") as reader:
             return list(_extents(reader.fileno()))
 
@@ -93,7 +93,7 @@ class OpenDisk:
         return os.fstat(self._descriptor).st_blocks * 512
 
     def read(self, start: int, length: int) -> bytes:
-        """Bytes from a place; fewer only at the end."""
+        """Read `length` bytes from `start`; fewer only at the end."""
         return os.pread(self._descriptor, length, start)
 
     def write(self, start: int, data: bytes | bytearray | memoryview) -> None:

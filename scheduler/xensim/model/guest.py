@@ -127,7 +127,7 @@ def write_xenstore(pool: Pool, vm: Row, path: str, value: str) -> bool:
 
 
 def forget_guest(pool: Pool, vm: Row) -> None:
-    """The guest's agent is gone: at a shutdown, at the start of a reboot."""
+    """Remove what the guest's agent has reported, as at a shutdown or the start of a reboot."""
     metrics = pool.database.find("VM_guest_metrics", vm["guest_metrics"])
     pool.database.set(vm, guest_metrics=pool.database.null)
     if metrics is not None:
@@ -135,7 +135,7 @@ def forget_guest(pool: Pool, vm: Row) -> None:
 
 
 def halt(pool: Pool, vm: Row, state: str = "Halted") -> None:
-    """No domain any more: Halted, or Suspended."""
+    """Record that a VM has no domain any more, and is Halted or Suspended."""
     database = pool.database
     host = database.find("host", vm["resident_on"])
     _leave(pool, vm, host)
@@ -159,7 +159,7 @@ def halt(pool: Pool, vm: Row, state: str = "Halted") -> None:
 
 
 def _leave(pool: Pool, vm: Row, host: Row | None) -> None:
-    """A VM goes from its host: those who look at its console are cut off, and the switch forgets its ports."""
+    """Take a VM off its host: those who look at its console are cut off, and the switch forgets its ports."""
     pool.read_only_data.discard(vm.ref)
     if vm.ref in pool.screens:
         pool.screens[vm.ref].hang_up()
@@ -175,7 +175,7 @@ def drop_suspend_image(pool: Pool, vm: Row) -> None:
 
 
 def move(pool: Pool, vm: Row, host: Row) -> None:
-    """A running VM is on another host of its pool now."""
+    """Put a running VM on another host of its pool."""
     source = pool.database.find("host", vm["resident_on"])
     _leave(pool, vm, source)
     pool.database.set(vm, resident_on=host.ref, scheduled_to_be_resident_on=pool.database.null)

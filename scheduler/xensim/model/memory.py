@@ -22,7 +22,9 @@ MIB: Final = 1 << 20
 
 
 def overhead_bytes(vm: Row) -> int:
-    """Memory that a VM needs of the hypervisor beyond its own: page tables by its size, a little for each vCPU."""
+    """Return the memory that a VM needs of the hypervisor beyond its own: page tables by its size, a little for each
+    vCPU.
+    """
     return MIB * (2 + int(vm["VCPUs_max"])) + int(vm["memory_static_max"]) // 128 // MIB * MIB
 
 
@@ -32,7 +34,7 @@ def need_bytes(vm: Row) -> int:
 
 
 def on_host(pool: Pool, host: Row) -> list[Row]:
-    """VMs that count on a host: resident, or on their way to it."""
+    """Return the VMs that count on a host: resident, or on their way to it."""
     resident = pool.database.all("VM", host["resident_VMs"])
     coming = [
         vm
@@ -98,7 +100,7 @@ def sees_network(pool: Pool, host: Row, network: Row) -> bool:
 
 
 def disks_of(pool: Pool, vm: Row) -> list[tuple[Row, Row]]:
-    """(VBD, VDI) of a VM, empty drives left out."""
+    """Return the VBD and VDI of each of a VM's disks. Empty drives are left out."""
     pairs = []
     for vbd in pool.database.all("VBD", vm["VBDs"]):
         vdi = pool.database.find("VDI", vbd["VDI"])

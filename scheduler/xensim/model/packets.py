@@ -50,7 +50,7 @@ def passes(pool: Switches, host: Row, network: Row, vif_ref: str, packet: Packet
 
 
 def _lock(vif: Row) -> Iterator[tuple[int, str, bool]]:
-    """Priority, match and verdict of the flows for IPv4 on a VIF's own port."""
+    """Yield the priority, match and verdict of the flows for IPv4 on a VIF's own port."""
     if vif["locking_mode"] == "locked":
         mac = vif["MAC"].lower()
         yield 8000, f"udp,dl_src={mac},tp_dst=67", True

@@ -58,7 +58,7 @@ class Screen:
         return wrapped[-ROWS:]
 
     def press(self, key: int) -> None:
-        """A key goes down. Those without a character, modifiers say, do nothing."""
+        """Press a key. Those without a character, modifiers say, do nothing."""
         if key in RETURN:
             self.typed += "\n"
             self._lines = [*self._lines, self._prompt][-ROWS:]

@@ -83,7 +83,7 @@ def forget(pool: Switches, host: Row) -> None:
 
 
 def leave(pool: Switches, vm: Row, host: Row) -> None:
-    """A VM's ports are gone from a host, and the flows about them."""
+    """Remove the flows about a VM's ports, which are gone from the host."""
     gone = {name for vif in pool.database.all("VIF", vm["VIFs"]) for name in (vif.ref, vif["MAC"])}
     if host.ref in pool.flows:
         pool.flows[host.ref] = [flow for flow in pool.flows[host.ref] if flow.owner not in gone]
@@ -209,7 +209,9 @@ def parent_bridge(pool: Switches, host: Row, network: Row) -> str:
 
 
 def switch_ports(pool: Switches, host: Row, network: Row) -> list[tuple[str, str]]:
-    """(match, VIF) of what is plugged into a network on a host. The uplink has no VIF, and a VLAN's counts only beside one.
+    """Return the match and VIF of each port of a network on a host.
+
+    The uplink has no VIF, and a VLAN's counts only beside one.
 
     A VIF gets another port with each new domain.
     """

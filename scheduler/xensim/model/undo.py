@@ -13,7 +13,7 @@ class Undo:
         self._steps: list[Callable[[], object]] = []
 
     def add(self, step: Callable[[], object]) -> None:
-        """Something to do if this fails after all."""
+        """Add a step to take if the operation fails after all."""
         self._steps.append(step)
 
     def __enter__(self) -> Undo:

@@ -74,7 +74,10 @@ def _load(folder: Path, address: str) -> HostCertificate:
 
 
 def certificate(folder: Path, addresses: Sequence[str]) -> tuple[Path, Path]:
-    """(certificate, key): the files, made if they are not there. Clients verify against the certificate itself."""
+    """Return the files of the certificate and its key, and make them if they are not there.
+
+    Clients verify against the certificate itself.
+    """
     cert, key = folder / "xensim-cert.pem", folder / "xensim-key.pem"
     if not (cert.exists() and key.exists()):
         _make(cert, key, addresses)

@@ -68,7 +68,7 @@ class _Talk:
         self._over = False
 
     def ring(self) -> None:
-        """There may be something to say."""
+        """Signal that there may be something to say."""
         self._event.set()
 
     async def next(self) -> bytes | None:

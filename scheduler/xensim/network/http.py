@@ -76,7 +76,7 @@ class Exchange:
     async def answer(
         self, status: int, body: bytes, content_type: str, headers: Mapping[str, str] | None = None
     ) -> None:
-        """Head and body in one write."""
+        """Send a whole answer, head and body in one write."""
         head = {"content-type": content_type, "content-length": str(len(body)), **(headers or {})}
         if self.cut_after:
             raise Cut

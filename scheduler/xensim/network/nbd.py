@@ -95,7 +95,7 @@ class NbdServer:
 
 
 async def _answer_reads(stream: trio.abc.Stream, disk: OpenDisk) -> None:
-    """Runs until any other request comes."""
+    """Answer read requests until any other request comes."""
     while True:
         magic, _, command, cookie, offset, length = struct.unpack(">IHHQQI", await _receive(stream, 28))
         if magic != 0x25609513 or command != 0:

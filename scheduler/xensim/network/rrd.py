@@ -30,7 +30,7 @@ NIC_BYTES_PER_S: Final = 1 << 20
 
 
 def updates(pool: Pool, host: Row, query: Mapping[str, str]) -> tuple[bytes, str]:
-    """(body, content type) for a host's measurements from `start` on. A negative one counts back from now."""
+    """Return the body and content type for a host's measurements from `start` on. A negative one counts back from now."""
     now, start = int(pool.clock()), _number(query.get("start", "0"), 0)
     start += now if start < 0 else 0
     step = _archive(now, start, _number(query.get("interval", "0"), 0))

@@ -121,7 +121,10 @@ def _find_vdi(pool: Pool, name: str) -> Row:
 
 
 def _elsewhere(pool: Pool, sr: Row, exchange: Exchange) -> str:
-    """xapi names `https` and the host's address, never a port (`importexport.ml`). Plain HTTP is the simulator's own."""
+    """Return the URL of this request on the host that works on the SR.
+
+    xapi names `https` and the host's address, never a port (`importexport.ml`). Plain HTTP is the simulator's own.
+    """
     host = storage.worker_of(pool, sr)
     url = pool.url(host)
     if url.startswith("https:") and ":" not in host["address"]:
@@ -256,7 +259,10 @@ async def _send(pool: Pool, vdi: Row, task: Row | None, exchange: Exchange, kind
 
 
 async def _scan_over_nbd(pool: Pool, disk: OpenDisk, exchange: Exchange) -> None:
-    """vhd-tool runs a helper for each GiB to find the used blocks, and sends nothing meanwhile (`nbd_input.ml`)."""
+    """Wait as long as the scan of a disk would take.
+
+    vhd-tool runs a helper for each GiB to find the used blocks, and sends nothing meanwhile (`nbd_input.ml`).
+    """
     with trio.move_on_after(-(-disk.size_bytes // (1 << 30)) * pool.latencies.nbd_scan_s * pool.latencies.factor):
         await exchange.wait_closed()
         raise Cut

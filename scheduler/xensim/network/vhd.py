@@ -82,7 +82,7 @@ class Reader:
             self._ended = True
 
     def end(self) -> None:
-        """No more comes. Raises Failure VDI_IO_ERROR when something is missing."""
+        """Finish reading the image. Raises Failure VDI_IO_ERROR when something is missing."""
         if self._fixed_tail is not None:
             self._end_fixed(self._fixed_tail)
         elif not self._ended:
@@ -158,7 +158,7 @@ class Reader:
 
 
 def _runs(bitmap: bytes, sectors: int) -> Iterator[tuple[int, int]]:
-    """(first, end) of each run of sectors that a bitmap marks."""
+    """Yield the first sector and the end of each run of sectors that a bitmap marks."""
     if bitmap[: sectors // 8] == b"\xff" * (sectors // 8):
         yield 0, sectors
         return
@@ -175,7 +175,7 @@ def _runs(bitmap: bytes, sectors: int) -> Iterator[tuple[int, int]]:
 
 
 def _read_footer(data: bytes) -> tuple[int, int, int]:
-    """(kind, size in bytes, offset of the header)."""
+    """Check a footer, and return the VHD's kind, its size in bytes, and the offset of its header."""
     if len(data) != SECTOR:
         raise _bad("it has no footer")
     fields = _FOOTER.unpack(data)
@@ -185,7 +185,7 @@ def _read_footer(data: bytes) -> tuple[int, int, int]:
 
 
 def _read_header(data: bytes) -> tuple[int, int, int]:
-    """(offset of the table, entries, bytes of a block)."""
+    """Check a header, and return the offset of the table, its number of entries, and the bytes of a block."""
     fields = _HEADER.unpack(data)
     if (
         fields[0] != b"cxsparse"
@@ -248,7 +248,7 @@ def _header(entries: int) -> bytes:
 
 
 def _geometry(size_bytes: int) -> tuple[int, int, int]:
-    """Cylinders, heads and sectors, by the specification's own algorithm (its appendix)."""
+    """Return cylinders, heads and sectors, by the specification's own algorithm (its appendix)."""
     total = min(size_bytes // SECTOR, 65535 * 16 * 255)
     if total >= 65535 * 16 * 63:
         sectors, heads = 255, 16

@@ -105,7 +105,10 @@ def _secret_file(host: Host, definition: Definition) -> Path:
 
 
 def _write(host: Host, definition: Definition) -> None:
-    """The record comes last. After a crash before it, the controller sends the definition again."""
+    """Store a storage's secret and definition in their files.
+
+    The record comes last. After a crash before it, the controller sends the definition again.
+    """
     secret = _secret_file(host, definition)
     if definition.spec.secret and not definition.removed:
         write_file(secret, definition.spec.secret.encode(), 0o600)

@@ -150,7 +150,10 @@ def _copy_record(host: Host, copy: Copy, disk: Disk) -> Disk:
 async def _receive_blocks(
     host: Host, storage: Storage, source: Agent, copy: Copy, original: Original, progress: Progress
 ) -> None:
-    """The disk comes first, since its record says who holds the snapshots."""
+    """Copy a disk and its snapshots from the source, block by block.
+
+    The disk comes first, since its record says who holds the snapshots.
+    """
     for index, disk in enumerate(reversed(original.disks)):
         record, told = _copy_record(host, copy, disk), partial(_share, progress, index, len(original.disks))
         if copy.mirrored and not disk.snapshot_of:
@@ -215,7 +218,7 @@ def _checked(layer: LayerFile) -> str:
 
 
 async def _download(source: Agent, call: ReadLayer, path: Path, progress: Progress) -> None:
-    """Sparsely. `progress` is told bytes."""
+    """Download a layer into a sparse file. `progress` is told bytes."""
 
     def write(file: BinaryIO, offset: int, piece: bytes) -> None:
         for start, end in data_runs(piece):

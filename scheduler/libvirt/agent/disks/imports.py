@@ -115,7 +115,10 @@ async def _writable(host: Host, disk: Disk, *contexts: str) -> AsyncIterator[tup
 
 @asynccontextmanager
 async def _image(storage: Storage, disk: Disk) -> AsyncIterator[QemuImage]:
-    """Opened as its guest would. Direct I/O halves QEMU's work, and leaves nothing for the final sync."""
+    """Open a disk as its guest would, and yield it as a QEMU image.
+
+    Direct I/O halves QEMU's work, and leaves nothing for the final sync.
+    """
     if isinstance(storage, RingStorage):
         yield await storage.image(disk, disk.server_id)
         return

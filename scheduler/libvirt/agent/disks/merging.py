@@ -80,7 +80,10 @@ async def merge_all(host: Host, storage: Directory) -> bool:
 
 
 async def merge_briefly(host: Host, disks: Iterable[tuple[str, str]]) -> None:
-    """Right after a deletion, without locks: small merges of these SRs and disk ids end before the caller answers."""
+    """Merge the layers of these SRs and disk ids for up to BRIEF_S, so that small merges end before the caller answers.
+
+    Call it right after a deletion, without locks.
+    """
     deadline = trio.current_time() + BRIEF_S
     for sr, disk_id in disks:
         if isinstance(storage := host.storages.get(sr), Directory):
@@ -101,7 +104,7 @@ async def _try_merge(host: Host, storage: Directory, disk_id: str) -> bool:
 
 
 async def _note_error(host: Host, storage: Directory, disk_id: str, error: Exception) -> None:
-    """A failure is reported at once, and a delay once the chain is too long."""
+    """Note why a disk's layers were not merged. A failure is reported at once, and a delay once the chain is too long."""
     with suppress(HypervisorError, OSError):  # the storage's report tells what is wrong with it
         found = await storage.transact(lambda: _survey(storage, disk_id))
         if (found.excess_count and not found.has_backup) or not isinstance(error, TryAgain | Gone | WrongState):
@@ -269,7 +272,7 @@ def _no_room(storage: Directory) -> str:
 
 
 async def _keep_room(storage: Directory) -> None:
-    """Guests and other hosts use the same free space. Raises NextSr when a quarter of it is left."""
+    """Watch the free space, and raise NextSr when a quarter of it is left. Guests and other hosts use the same space."""
     floor_bytes = await trio.to_thread.run_sync(_room_bytes, storage) // 4
     while await trio.to_thread.run_sync(_room_bytes, storage) > floor_bytes:  # noqa: ASYNC110
         await trio.sleep(WATCH_S)
@@ -277,7 +280,10 @@ async def _keep_room(storage: Directory) -> None:
 
 
 async def _merge_files(storage: Directory, disk_id: str, entry: DiskEntry | None, upper: Layer) -> None:
-    """Whoever wants to write to the disk changes its record first. So if that is unchanged, the lower file has it all."""
+    """Merge a layer into the one below, while no domain has them open.
+
+    Whoever wants to write to the disk changes its record first. So if that is unchanged, the lower file has it all.
+    """
     folder = storage.folder
 
     def finish() -> None:
@@ -306,7 +312,10 @@ async def _merge_files(storage: Directory, disk_id: str, entry: DiskEntry | None
 
 
 async def _pull(storage: Directory, entry: DiskEntry, found: _Survey, running: Running) -> None:
-    """QEMU goes on if this agent dies, so the record says what it was told."""
+    """Have QEMU copy lower layers into the top of a running disk.
+
+    QEMU goes on if this agent dies, so the record says what it was told.
+    """
     folder, disk_id, pull = storage.folder, entry.disk.disk_id, Pull(entry.top, found.in_use[1])
     await storage.transact(lambda: folder.commit(replace(folder.get(disk_id), pull=pull)))
     try:
@@ -323,7 +332,10 @@ async def _pull(storage: Directory, entry: DiskEntry, found: _Survey, running: R
 
 
 async def _commit(storage: Directory, entry: DiskEntry, upper: Layer, running: Running) -> None:
-    """QEMU goes on if this agent dies, so the record says what it was told."""
+    """Have QEMU merge a layer of a running disk into the one below.
+
+    QEMU goes on if this agent dies, so the record says what it was told.
+    """
     folder, disk_id = storage.folder, entry.disk.disk_id
     await storage.transact(lambda: folder.commit(replace(folder.get(disk_id), merging=upper.name)))
     try:

@@ -197,7 +197,10 @@ async def delete_disk(host: Host, call: DeleteDisk, channel: Channel) -> None:
 
 
 async def _withdraw(host: Host, disk: Disk) -> Disk:
-    """No other host takes an unfinished volume. So none starts to use this one between our look at it and its deletion."""
+    """Mark a free volume on shared storage as unfinished before its deletion, and return its record.
+
+    No other host takes an unfinished volume. So none starts to use this one between our look at it and its deletion.
+    """
 
     def withdrawn(found: Disk) -> Disk:
         require_seen(found, disk)
@@ -214,7 +217,10 @@ async def _withdraw(host: Host, disk: Disk) -> Disk:
 
 
 async def _is_a_domain(host: Host, name: str) -> bool:
-    """An adopted disk is attached to its foreign domain, by uuid, until that is adopted too."""
+    """Return whether a domain has this uuid.
+
+    An adopted disk is attached to its foreign domain, by uuid, until that is adopted too.
+    """
     domains = await host.libvirt.call(host.libvirt.connection.listAllDomains)
     return any(domain.UUIDString() == name for domain in domains)
 

@@ -57,7 +57,7 @@ def disks_of(domain: Element) -> list[Element]:
 
 
 def attribute(parent: Element, path: str, name: str) -> str:
-    """Empty if the element or the attribute is missing."""
+    """Return an attribute of the element at `path`, or "" if either is missing."""
     found = parent.find(path)
     return "" if found is None else found.get(name, "")
 
@@ -99,7 +99,10 @@ def positions(domain: Element, *, runs: bool) -> list[int]:
 
 
 def nics_of(domain: Element, networks: Mapping[str, str]) -> tuple[Nic, ...]:
-    """`networks` has the bridges of libvirt's networks. A NIC that is on no bridge gets its kind in brackets instead."""
+    """Return a domain's NICs.
+
+    `networks` has the bridges of libvirt's networks. A NIC that is on no bridge gets its kind in brackets instead.
+    """
     found = []
     for position, nic in enumerate(domain.iterfind("devices/interface")):
         bridge = attribute(nic, "source", "bridge") or networks.get(attribute(nic, "source", "network"), "")

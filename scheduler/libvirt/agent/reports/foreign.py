@@ -123,7 +123,7 @@ async def _devices(host: Host, uuids: Collection[str]) -> Mapping[str, Devices]:
 async def with_devices(
     host: Host, vms: Sequence[VmFacts], srs: Sequence[SrReport]
 ) -> tuple[tuple[VmFacts, ...], tuple[SrReport, ...]]:
-    """Foreign VMs with their disks and NICs, and the storages with those disks."""
+    """Return the foreign VMs with their disks and NICs, and the storages with those disks."""
     if not vms:
         return (), tuple(srs)
     devices, recorded = await _devices(host, [vm.uuid for vm in vms]), {}

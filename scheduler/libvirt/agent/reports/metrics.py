@@ -49,7 +49,10 @@ def _read_qemu(host: Host, connection: Any) -> Reading:
 
 
 def _read_xen(host: Host, connection: Any) -> Reading:
-    """libxl lacks `getAllDomainStats`, and /proc shows only the control domain's share of CPU and memory."""
+    """Read the counters of a Xen host and its domains.
+
+    libxl lacks `getAllDomainStats`, and /proc shows only the control domain's share of CPU and memory.
+    """
     domains = {}
     for domain in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
         with suppress(libvirt.libvirtError):  # it has just stopped
@@ -132,7 +135,7 @@ def _rows(path: Path) -> list[list[str]]:
 
 
 def _is_hardware(folder: Path, name: str) -> bool:
-    """The NICs of Xen's guests have a device too."""
+    """Return whether a disk or NIC under /sys is hardware. The NICs of Xen's guests have a device too."""
     return (folder / name / "device").exists() and not name.startswith("vif")
 
 

@@ -112,7 +112,10 @@ async def _destroy(host: Host, server_id: str, vm: Vm | None) -> None:
 
 
 async def _clear(host: Host, storage: Storage, disks: tuple[Disk, ...], server_id: str) -> None:
-    """Snapshots go first: only their disk tells whether another host has the server by now."""
+    """Delete a server's own disks on a storage, and release its volumes.
+
+    Snapshots go first: only their disk tells whether another host has the server by now.
+    """
     holders = {disk.disk_id: disk.holder for disk in disks}
     for disk in sorted(disks, key=lambda disk: not disk.snapshot_of):
         if holders.get(disk.snapshot_of, disk.holder) not in ("", host.uuid):

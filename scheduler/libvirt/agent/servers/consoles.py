@@ -110,7 +110,10 @@ async def open_serial(host: Host, call: OpenSerial, channel: Channel) -> None:
 
 @contextmanager
 def _opened(path: Path, flags: int) -> Iterator[BinaryIO]:
-    """QEMU may write to the folder, and must not make the agent read or cut another file."""
+    """Open a file in QEMU's folder without following a link.
+
+    QEMU may write to the folder, and must not make the agent read or cut another file.
+    """
     with open(os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC), "rb") as file:
         yield file
 

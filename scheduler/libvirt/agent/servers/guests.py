@@ -48,7 +48,7 @@ _STARTED: Final = "started"
 
 
 def neighbours(table: str, vm: Vm) -> list[tuple[str, str]]:
-    """MAC and address of a VM's entries in /proc/net/arp. Its MAC on another bridge is somebody else's."""
+    """Return the MAC and address of a VM's entries in /proc/net/arp. Its MAC on another bridge is somebody else's."""
     nics = {(nic.mac, nic.bridge) for nic in vm.nics}
     rows = (row for line in table.splitlines()[1:] if len(row := line.split()) == 6)
     return [(row[3], row[0]) for row in rows if (row[3], row[5]) in nics and int(row[2], 16) & _COMPLETE]

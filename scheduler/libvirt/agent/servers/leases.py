@@ -15,7 +15,10 @@ WATCH_S: Final = 1.0
 
 
 def parse_leases(text: str) -> dict[str, str]:
-    """IPv4 addresses by MAC. A line has the expiry, the MAC, the address, and what the guest calls itself."""
+    """Parse dnsmasq's leases into IPv4 addresses by MAC.
+
+    A line has the expiry, the MAC, the address, and what the guest calls itself.
+    """
     found = {}
     for line in text.splitlines():
         with suppress(ValueError):  # dnsmasq rewrites the file in place, so the last line may be cut short
@@ -25,7 +28,7 @@ def parse_leases(text: str) -> dict[str, str]:
 
 
 def read_leases(path: Path | None) -> dict[str, str]:
-    """Empty without a file. Blocks."""
+    """Read dnsmasq's leases as addresses by MAC; none without a file. Blocks."""
     try:
         return {} if path is None else parse_leases(path.read_text(errors="replace"))
     except OSError:

@@ -100,7 +100,10 @@ async def plug(host: Host, vm: Vm, multiqueue: tuple[str, ...] = ()) -> Mapping[
 
 
 async def plug_domain(host: Host, vm: Vm, xml: str) -> Mapping[str, int]:
-    """`plug` for a domain that is about to be made. A tap's queue mode is fixed, so those of an earlier run go first."""
+    """Make the taps of a domain that is about to be made, as `plug` does.
+
+    A tap's queue mode is fixed, so those of an earlier run go first.
+    """
     multiqueue = multiqueue_macs(fromstring(xml))
     if multiqueue and not await _makes_multiqueue(host):
         raise NextHost(f"the network agent of host {host.name} is of an earlier version; restart or upgrade it")
@@ -164,7 +167,10 @@ async def import_connections(host: Host, vm: Vm, connections: tuple[Connection, 
 
 
 async def _try(host: Host, vm: Vm, call: Call[A]) -> A | None:
-    """Losing connections is better than keeping the guest paused."""
+    """Ask the network agent about a migrating server's connections, and return None if that fails.
+
+    Losing connections is better than keeping the guest paused.
+    """
     reason = f"no answer in {CONNECTIONS_S_MAX:.0f} s"
     with trio.move_on_after(CONNECTIONS_S_MAX):
         try:

@@ -253,7 +253,10 @@ def _nbd_failure(error: Refused) -> str | None:
 
 
 async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
-    """libvirt marks the file as whole only at the end, and syncs it before it stops the domain."""
+    """Save a guest's memory to its file, and stop its domain.
+
+    libvirt marks the file as whole only at the end, and syncs it before it stops the domain.
+    """
     memory = host.vms.files(vm.server_id).memory
     if (await host.machine()).is_xen:
         await host.libvirt.call(xen.save, domain, memory)

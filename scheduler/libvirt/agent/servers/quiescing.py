@@ -46,7 +46,9 @@ def _note(host: Host, server_id: str) -> Path:
 
 @asynccontextmanager
 async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[bool]:
-    """Yields whether the guest's file systems are frozen. Without a guest agent, or if that fails, they are not.
+    """Freeze the guest's file systems during the block, and yield whether they are frozen.
+
+    Without a guest agent, or if that fails, they are not.
 
     With `pause`, the guest does not run meanwhile. The caller holds the server's lock.
     """

@@ -119,7 +119,7 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
 
 
 async def _require_silence(host: Host, call: TakeOver) -> None:
-    """The call may be served late, when the server's host is back. Raises TryAgain."""
+    """Raise TryAgain unless this host finds the server's host silent too. The call may be served late, when that is back."""
     silent_s = (await ring.call(ListSilentHosts())).silent_s if (ring := ring_of(host)) else {}
     stalled_host = call.stalled_on[0] if call.stalled_on else ""
     if any(silent_s.get(each, 0.0) < FAILOVER_AFTER_S_MIN for each in call.silent_hosts if each != stalled_host):
@@ -157,7 +157,10 @@ async def _fence_ring_disks(host: Host, call: TakeOver) -> None:
 
 
 async def _with_held_disks(host: Host, vm: Vm) -> Vm:
-    """The record is from the failed host's last report, so a volume may have left it since."""
+    """Return the VM without the volumes that have left it, and check that this host holds the rest.
+
+    The record is from the failed host's last report, so a volume may have left it since.
+    """
     left = set()
     for slot in vm.media:
         disk = await host.storage(slot.sr).find(slot.disk_id)

@@ -34,7 +34,7 @@ def parse_forwards(usernet: str) -> dict[int, int]:
 
 
 def ssh_ports(domain: Domain, vm: Vm) -> tuple[tuple[str, int], ...]:
-    """MAC and port on the host's loopback. Blocks."""
+    """Return each NIC's MAC and its SSH port on the host's loopback. Blocks."""
     if any(nic.bridge == USER_NETWORK for nic in vm.nics):
         with suppress(libvirt.libvirtError):
             if domain.controlInfo()[0] != libvirt.VIR_DOMAIN_CONTROL_JOB:  # or this would wait for the job

@@ -125,7 +125,10 @@ def require_seen(found: Disk, seen: Disk | None) -> None:
 
 @asynccontextmanager
 async def opened(storage: Storage, disk: Disk) -> AsyncIterator[QemuImage]:
-    """`Storage.image` for as long as a program uses it. Until then, a deleted disk's space goes to no other disk."""
+    """Yield `Storage.image` of a disk, for as long as a program uses it.
+
+    Until then, a deleted disk's space goes to no other disk.
+    """
     if (kept := getattr(storage, "kept", None)) is None:
         yield await storage.image(disk)
         return
@@ -135,7 +138,10 @@ async def opened(storage: Storage, disk: Disk) -> AsyncIterator[QemuImage]:
 
 @asynccontextmanager
 async def prepared(storage: Storage, disk: Disk, snapshot: Disk, running: Running) -> AsyncIterator[Take]:
-    """`Storage.snapshot` in two steps, for a snapshot that does not exist. Storage that has to copy does so on entering."""
+    """Prepare a snapshot that does not exist, and yield the function that takes it: `Storage.snapshot` in two steps.
+
+    Storage that has to copy does so on entering.
+    """
     if (preparing := getattr(storage, "prepared", None)) is None:
         yield partial(storage.snapshot, disk, snapshot, running)
         return

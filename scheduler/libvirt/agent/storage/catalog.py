@@ -97,7 +97,9 @@ class Catalog:
     def committed(
         self, spare_id: str, disk: Disk, expected: CatalogEntry | None, source: CatalogEntry | None = None
     ) -> Catalog:
-        """The spare's place is that disk's. Raises TryAgain unless the disk's entry is still `expected`.
+        """Return the catalog in which the spare's place is that disk's.
+
+        Raises TryAgain unless the disk's entry is still `expected`.
 
         `source` is the entry that was copied into the place, as it was before the copy began. It must be unchanged too.
         """
@@ -124,7 +126,7 @@ class Catalog:
         return self if spare is None else self.with_spare(replace(spare, is_discarded=True))
 
     def deleted(self, disk_id: str, spare_id: str, host: str) -> Catalog:
-        """The disk's place is left for that host to give up."""
+        """Return the catalog without a disk. Its place is left for `host` to give up."""
         if (entry := self.find(disk_id)) is None:
             return self
         return self.without_entry(disk_id).with_spare(Spare(spare_id, host, entry.place, is_discarded=True))

@@ -43,7 +43,10 @@ class Content:
 
 
 async def uploaded(upload: Upload, pieces: AsyncIterator[bytes]) -> Content:
-    """Reads the beginning of an image. Raises Refused if it is not of its format; later, TryAgain if its length is wrong."""
+    """Read the beginning of an uploaded image, and return it as a disk's content.
+
+    Raises Refused if it is not of its format; later, TryAgain if its length is wrong.
+    """
     whole = _of_length(pieces, upload.size_bytes)
     start, size_bytes = bytearray(), 0
     async with aclosing(whole):

@@ -54,7 +54,7 @@ class Directory:
     def __init__(
         self, path: Path, sr: str, name: str, host: str, *, shared: bool, tags: frozenset[str] = frozenset()
     ) -> None:
-        """`sr` and `host` are uuids. Does no I/O."""
+        """Prepare the storage. `sr` and `host` are uuids. Does no I/O."""
         self.uuid = sr
         self.name = name
         self.shared = shared
@@ -237,7 +237,10 @@ class Directory:
             yield path.name
 
     def require_room(self, size_bytes: int) -> None:
-        """Disks are thin, so only one that could never be filled is refused. Blocks. Raises NextSr."""
+        """Raise NextSr if the storage is full, or smaller than the disk.
+
+        Disks are thin, so only one that could never be filled is refused. Blocks.
+        """
         space = os.statvfs(self.folder.path)
         if space.f_bavail * space.f_frsize < FREE_BYTES_MIN:
             raise NextSr(f"storage {self.name} is full")
@@ -245,7 +248,7 @@ class Directory:
             raise NextSr(f"storage {self.name} is smaller than a disk of {size_bytes:,} bytes")
 
     def require_free(self, disk_id: str) -> None:
-        """Needs the lock. Raises TryAgain."""
+        """Raise TryAgain if the storage has a disk with that id. The caller holds the lock."""
         if self.folder.find(disk_id) is not None:
             raise TryAgain(f"storage {self.name} has a disk {disk_id} already")
 
@@ -314,7 +317,9 @@ class Directory:
         return entry
 
     async def _end_pull(self, entry: DiskEntry, pull: Pull, running: Running | None) -> DiskEntry:
-        """QEMU changes the header without flushing the copies first. It does flush a layer that stops being the top.
+        """Settle a pull that has ended or was interrupted, and return the disk's entry.
+
+        QEMU changes the header without flushing the copies first. It does flush a layer that stops being the top.
 
         A domain that is gone may have lost copies, so the old header is put back. That fails while a domain has the file.
         """
@@ -570,7 +575,10 @@ def _files(folder: Path) -> Iterator[tuple[str, os.stat_result]]:
 
 
 def _cache_mode(file: Path) -> str:
-    """QEMU bypasses the host's cache where it can. Live migration over shared storage is safe only then."""
+    """Return QEMU's cache mode for a file.
+
+    QEMU bypasses the host's cache where it can. Live migration over shared storage is safe only then.
+    """
     try:
         os.close(os.open(file, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC))
     except FileNotFoundError:

@@ -137,7 +137,10 @@ class Folder:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """The lock is for one thread at a time. Raises Locked, and NextSr if the directory is not mounted."""
+        """Lock the directory during the block, and first finish what a crash has left.
+
+        The lock is for one thread at a time. Raises Locked, and NextSr if the directory is not mounted.
+        """
         self._require_label()
         with open(self.path / JOURNAL, "r+b", buffering=0) as journal:
             if not try_lock(journal.fileno()):
@@ -239,7 +242,10 @@ class Folder:
         return bool(found)
 
     def broken_layers(self) -> tuple[str, ...]:
-        """Paths of those that have stopped a deletion or a merge here, and still would. Only then are headers read."""
+        """Return the paths of the layers that have stopped a deletion or a merge here, and still would.
+
+        Only then are headers read.
+        """
         if self._broken:
             self._is_in_doubt(self.all_layers(), {entry.top for entry in self.entries().values()})
         return tuple(str(self.layers / name) for name in sorted(self._broken))

@@ -49,7 +49,7 @@ def links(folder: Folder) -> dict[Path, str]:
 
 
 def require_unlinked(folder: Folder, path: Path) -> None:
-    """Needs the lock. Raises Refused if a disk reads through that file."""
+    """Raise Refused if a disk reads through that file. The caller holds the lock."""
     if path.parent == folder.layers.resolve() or path in links(folder):
         raise Refused(f"{path} is part of another disk")
 

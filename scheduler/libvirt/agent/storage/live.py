@@ -86,7 +86,10 @@ async def remove_bitmap(running: Running) -> None:
 
 
 async def _change_bitmap(running: Running, verb: str, layer_index: str) -> None:
-    """libvirt has no call for this. If the layer has no bitmap, QEMU answers with an error, which is ignored."""
+    """Add or remove the bitmap of a running disk's layer, through QEMU's monitor.
+
+    libvirt has no call for this. If the layer has no bitmap, QEMU answers with an error, which is ignored.
+    """
     bitmap = {"node": f"libvirt-{layer_index}-format", "name": bitmaps.NAME}
     command = json.dumps({"execute": f"block-dirty-bitmap-{verb}", "arguments": bitmap})
     await running.libvirt.call(libvirt_qemu.qemuMonitorCommand, running.domain, command, 0)

@@ -50,7 +50,7 @@ class NetworkStorage(ABC):
     """What libvirt calls the kind of secret."""
 
     def __init__(self, host: StorageHost, definition: Definition, secret_file: Path) -> None:
-        """The constructor does no I/O."""
+        """Prepare the storage, without I/O."""
         self.uuid = definition.sr
         self.name = definition.spec.name
         self._host = host
@@ -216,7 +216,10 @@ class NetworkStorage(ABC):
         return (await self._catalog()).get(disk.disk_id)
 
     async def _held_entry(self, disk: Disk) -> CatalogEntry:
-        """Another host can take a disk that nobody holds, after the caller has looked."""
+        """Return the disk's entry, or raise TryAgain if its holder has changed.
+
+        Another host can take a disk that nobody holds, after the caller has looked.
+        """
         if (entry := await self._entry(disk)).disk.holder != disk.holder:
             raise TryAgain(f"another host has just taken disk {disk.name}")
         return entry
@@ -299,7 +302,10 @@ class NetworkStorage(ABC):
         return name, ("--object", f"secret,id={name},format={secret_format},file={path}")
 
     async def _define_login(self) -> None:
-        """libvirt keeps it only in memory, and shows it to nobody but QEMU."""
+        """Give libvirt the storage's secret, once for each connection.
+
+        libvirt keeps it only in memory, and shows it to nobody but QEMU.
+        """
         connection = self._host.libvirt.connection
         if self._spec.user and self._login_at is not connection:
             secret = Element("secret", ephemeral="yes", private="yes")

@@ -66,7 +66,7 @@ class RingStorage:
     """The last list from the service, with its version."""
 
     def __init__(self, service: Agent, libvirt: Libvirt, config: RingConfig) -> None:
-        """The constructor does no I/O."""
+        """Prepare the storage, without I/O."""
         self.config = config
         self._service = service
         self._libvirt = libvirt

@@ -81,7 +81,7 @@ class Tracking:
 
 
 def packed(blocks: Iterable[int]) -> str:
-    """Indexes of blocks as text: one bit for each, compressed."""
+    """Encode indexes of blocks as text: one bit for each, compressed."""
     return _union("", _bits(blocks))
 
 

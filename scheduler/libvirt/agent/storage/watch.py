@@ -53,7 +53,7 @@ class Watch:
     """Watches all storage of one host."""
 
     def __init__(self, changed: Callable[[], None]) -> None:
-        """`changed` is called when a storage fails or recovers."""
+        """Prepare to watch. `changed` is called when a storage fails or recovers."""
         self._changed = changed
         self._readers: dict[str, _Reader] = {}
 

@@ -32,7 +32,7 @@ _REMEDIES: Final[tuple[tuple[type[Exception], str], ...]] = (
 
 
 async def _check_tunnels(hosts: Sequence[tuple[Agent, Report, Inspection]]) -> list[Finding]:
-    """Between the hosts that carry overlays, at the largest size that all of them claim to carry."""
+    """Check the tunnels between the hosts that carry overlays, at the largest size that all of them claim to carry."""
     carriers = [
         (agent, peer, seen.network.underlay_mtu - VXLAN_BYTES[version_of(peer.address)])
         for agent, report, seen in hosts

@@ -125,7 +125,10 @@ class HostFabric(Fabric):
                 nursery.start_soon(fetch_signals, self._hosts, each.id, deliver, for_s)
 
     def _hosts_of(self, owner_ids: Collection[str]) -> set[str]:
-        """A halted server on a live host counts, since it may be starting. So does the target of a migration."""
+        """Return the hosts that run these servers, routers and load balancers.
+
+        A halted server on a live host counts, since it may be starting. So does the target of a migration.
+        """
         view, active = self._hosts.view, self.status().active
         found = {active[each] for each in owner_ids if each in active}
         for guest in (view.vms[each] for each in owner_ids if each in view.vms and is_switched(view.vms[each].vm)):
@@ -142,7 +145,7 @@ class HostFabric(Fabric):
             self._require_done(recipient, demanded_at)
 
     async def confirm_for(self, vm: Vm, host: str) -> None:
-        """`confirm`, if a NIC of this VM is on a network of the plan."""
+        """Call `confirm` for the host, if a NIC of this VM is on a network of the plan."""
         if is_switched(vm):
             await self.confirm(host)
 
@@ -369,7 +372,10 @@ class HostFabric(Fabric):
 
     @asynccontextmanager
     async def _whole_plan_turn(self, recipient: Recipient) -> AsyncIterator[None]:
-        """Few hosts get the whole plan at once. A hundred would share the network, and all run out of time."""
+        """Wait for a host's turn to get the whole plan, and hold it during the block.
+
+        Few hosts get the whole plan at once. A hundred would share the network, and all run out of time.
+        """
         while len(turns := self._whole_plan_turns) >= WHOLE_PLANS_MAX:
             if trio.current_time() >= (deadline_s := min(turns.values()) + WHOLE_PLAN_TURN_S):
                 del turns[min(turns, key=turns.__getitem__)]

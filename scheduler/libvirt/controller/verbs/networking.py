@@ -105,7 +105,7 @@ class BridgeNetworking(Networking):
         _refuse_protection(wanted_nic for nics in server_nics.values() for wanted_nic in nics)
 
     async def enforce(self) -> None:
-        """No NIC here has flows."""
+        """Do nothing: no NIC here has flows."""
 
     async def set_guest_data(self, server_id: str, data: Mapping[str, str]) -> None:
         raise Unsupported("libvirt hosts pass no data to a running guest, so they cannot run routers")

@@ -57,7 +57,10 @@ class TaskMarks:
             return marks.current(self._seen)
 
     async def _read(self) -> list[HypervisorError]:
-        """Afterwards `_seen` has the witnesses, and the other hosts that have entries."""
+        """Read the hosts' marks, and return the errors of those that failed.
+
+        Afterwards `_seen` has the witnesses, and the other hosts that have entries.
+        """
         answering = [name for name, link in self._hosts.links.items() if link.answers]
         if trio.current_time() >= self._all_read_at + ALL_EVERY_S:
             self._blank = set()

@@ -119,7 +119,7 @@ class Volumes:
 
     @asynccontextmanager
     async def open(self, disk_id: str) -> AsyncIterator[NbdClient]:
-        """Random access to a snapshot, or to a disk that no running server writes to. Raises Gone, WrongState."""
+        """Open a snapshot, or a disk that no running server writes to, for random access. Raises Gone, WrongState."""
         disk = await self._hosts.disk(disk_id)
         async with opened_disk(self._hosts.agent(self._hosts.host_of_disk(disk)), disk.sr, disk_id) as client:
             yield client

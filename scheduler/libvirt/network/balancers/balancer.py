@@ -174,7 +174,10 @@ class LoadBalancer:
         raise ProgramFailed(f"haproxy has not loaded its configuration in {LOAD_S_MAX:.0f} s")
 
     async def _read_statistics(self) -> None:
-        """A member keeps its state until a new worker has checked it."""
+        """Update the members' health and the counters from HAProxy.
+
+        A member keeps its state until a new worker has checked it.
+        """
         now = haproxy.parse_statistics(await self._ask("show stat"))
         pools = self._wanted.pools if self._wanted else ()
         checked = {member.id for pool in pools if pool.check is not None for member in pool.members}
@@ -183,7 +186,7 @@ class LoadBalancer:
         self._seen = BalancerStatus(members, now.listeners, reasons)
 
     async def _ask(self, command: str) -> str:
-        """HAProxy's answer; empty if it gives none."""
+        """Send a command to HAProxy, and return its answer; empty if it gives none."""
         if not self._daemon.runs:
             return ""
         with suppress(OSError), trio.move_on_after(POLL_S):

@@ -42,7 +42,10 @@ def after(health: Health | None, check: HealthCheck, *, passed: bool) -> Health:
 
 
 def sysctls(device: str, version: int) -> dict[str, int | str]:
-    """Root may ping, and the kernel notices a dead neighbour within seconds instead of a minute."""
+    """Return the kernel settings that the checks need.
+
+    Root may ping, and the kernel notices a dead neighbour within seconds instead of a minute.
+    """
     times = {"base_reachable_time_ms": 2000, "delay_first_probe_time": 1}
     neighbours = {f"ipv{version}/neigh/{device}/{key}": each for key, each in times.items()}
     return {"ipv4/ping_group_range": "0 0", **neighbours}

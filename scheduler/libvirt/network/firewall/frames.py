@@ -37,7 +37,7 @@ _DHCP_PORTS: Final = {4: 67, 6: 547}
 
 
 def frames_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table:
-    """`numbers` is from `number_policies`."""
+    """Return the table that decides what may cross the network's bridge. `numbers` is from `number_policies`."""
     local = replace(local, ports=tuple(port for port in local.ports if port.up))
     guarded = [port for port in local.ports if port.anti_spoofing]
     marks = {_device(port): numbers[policy_of(port)] for port in local.ports if port.filtered}
@@ -101,7 +101,10 @@ def _entering() -> dict[str, list[str]]:
 
 
 def _forwarding() -> dict[str, list[str]]:
-    """`ether type` is a VLAN's for a tagged frame, which br_netfilter would not show to the groups."""
+    """Return the chains that forward frames.
+
+    `ether type` is a VLAN's for a tagged frame, which br_netfilter would not show to the groups.
+    """
     return {
         "forward": [
             hook("forward", _BEFORE_BR_NETFILTER),

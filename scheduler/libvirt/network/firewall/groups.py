@@ -57,7 +57,10 @@ def policy_of(port: Port) -> Policy:
 
 
 def number_policies(local: LocalNetwork) -> dict[Policy, int]:
-    """A policy keeps its number when others come and go, so a packet that is marked during a change is judged rightly."""
+    """Give each policy of the local ports a number for packet marks.
+
+    A policy keeps its number when others come and go, so a packet that is marked during a change is judged rightly.
+    """
     taken: dict[int, Policy] = {}
     for policy in sorted({policy_of(port) for port in local.ports if port.filtered}):
         number = _digest(policy) % _RECEIVER + 1
@@ -96,7 +99,10 @@ def groups_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table | 
 
 
 def _ends() -> dict[str, list[str]]:
-    """A packet must pass `sender` and then `receiver`. Without a conntrack entry, it counts as opening a connection."""
+    """Return the chains that judge a packet at both its ends.
+
+    A packet must pass `sender` and then `receiver`. Without a conntrack entry, it counts as opening a connection.
+    """
     sender, receiver = f"meta mark & {_SENDER:#x}", f"meta mark & {_RECEIVER:#x}"
     return {
         "sender": [
@@ -146,7 +152,10 @@ def _group(group: Group, direction: str, remote_digests: Mapping[str, int]) -> t
 
 
 def _opening(rule: Rule) -> str:
-    """Matches the packets of the connections that the rule allows. Empty if conntrack cannot tell them from others."""
+    """Return the match for the packets of the connections that the rule allows.
+
+    Empty if conntrack cannot tell them from others.
+    """
     ends = _ends_match(rule, "ct original ")
     if rule.protocol == ANY:
         return ends
@@ -161,7 +170,10 @@ def _opening(rule: Rule) -> str:
 
 
 def _single_packets(rule: Rule) -> Iterator[str]:
-    """Matches of what the rule allows besides. They say nothing about other packets, so they leave the mark alone."""
+    """Yield the matches for single packets that the rule allows besides its connections.
+
+    They say nothing about other packets, so they leave the mark alone.
+    """
     icmp, ends = _ICMP[rule.ip_version], _ends_match(rule, "ct original ")
     if rule.protocol != ANY:  # an error, such as "packet too big"
         yield f"ct state related ct protocol {rule.protocol} {ends}"

@@ -78,7 +78,7 @@ class Vote:
 
 
 def digest(data: bytes) -> int:
-    """Short enough to send many."""
+    """Return a digest of 56 bits, which is short enough to send many."""
     return int.from_bytes(hashlib.blake2b(data, digest_size=7).digest())
 
 

@@ -34,7 +34,10 @@ class Promises:
     """Store `promised` before sending a vote."""
 
     def __init__(self, promised: Promised, now_s: float, random: Random) -> None:
-        """The times of an earlier run's promises are not stored, so each counts as made now."""
+        """Take over an earlier run's promises.
+
+        The times of an earlier run's promises are not stored, so each counts as made now.
+        """
         self._random = random
         self._sessions = {key: _Promise(host, ids, 0, now_s + PROMISE_S) for key, host, ids in promised}
         self._tokens: dict[int, float] = {}

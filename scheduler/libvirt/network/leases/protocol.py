@@ -83,7 +83,10 @@ class Leases:
     """
 
     def __init__(self, host: str, history: History, memory: Memory | None, now_s: float, random: Random) -> None:
-        """`memory` is None after a boot. The host then waits until the promises that it has forgotten are over."""
+        """Start from what was stored.
+
+        `memory` is None after a boot. The host then waits until the promises that it has forgotten are over.
+        """
         memory = memory or Memory(votes_from_s=now_s + PROMISE_S)
         self.host = host
         self.voters = Voters(history)

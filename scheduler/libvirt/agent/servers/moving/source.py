@@ -155,7 +155,10 @@ async def end(host: Host, vm: Vm) -> bool:
 
 
 async def _keep_running(host: Host, move: Move, domain: Domain) -> None:
-    """libvirt leaves a guest paused if its client dies after the memory was sent. Raises TryAgain until libvirt is done."""
+    """End the job of an abandoned migration, and resume the guest here.
+
+    libvirt leaves a guest paused if its client dies after the memory was sent. Raises TryAgain until libvirt is done.
+    """
     try:
         if (await host.libvirt.call(domain.jobInfo))[0] != libvirt.VIR_DOMAIN_JOB_NONE:
             await host.libvirt.call(domain.abortJob)

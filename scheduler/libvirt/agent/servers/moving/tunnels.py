@@ -42,7 +42,7 @@ _FLAGS: Final = (
 
 
 def sockets_folder(host: Host, move: Move) -> Path:
-    """Short, since the path of a socket has at most 107 bytes."""
+    """Return the folder for a move's sockets. Its name is short, since the path of a socket has at most 107 bytes."""
     return host.settings.migration_folder / checked_id(move.move_id)[:13]
 
 
@@ -95,7 +95,10 @@ async def _forward(target: Agent, call: OpenTunnel, local: trio.abc.Stream) -> N
 
 
 async def _abort_unless(ended: trio.Event, host: Host, domain: Domain) -> None:
-    """QEMU notices closed tunnels only at its next write."""
+    """Abort the domain's migration if this is cancelled before `ended` is set.
+
+    QEMU notices closed tunnels only at its next write.
+    """
     try:
         await ended.wait()
     finally:

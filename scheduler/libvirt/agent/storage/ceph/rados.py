@@ -217,13 +217,16 @@ class Pool:
             _checked(_libraries()[1].rbd_create2(context, *arguments), f"create the image {image}")
 
     def resize(self, image: str, size_bytes: int, *, shrinks: bool = False) -> None:
-        """Snapshots keep their size and content."""
+        """Change an image's size. Snapshots keep their size and content."""
         with self._opened(image) as handle:
             result = _libraries()[1].rbd_resize2(handle, c_uint64(size_bytes), c_bool(shrinks), _NO_PROGRESS, None)
             _checked(result, f"resize the image {image}")
 
     def remove(self, image: str) -> None:
-        """A missing image is no error. Fails with ENOTEMPTY while it has snapshots, and EBUSY while it is open."""
+        """Remove an image.
+
+        A missing image is no error. Fails with ENOTEMPTY while it has snapshots, and EBUSY while it is open.
+        """
         with self._context() as context:
             _checked(_libraries()[1].rbd_remove(context, image.encode()), f"remove the image {image}", errno.ENOENT)
 
@@ -236,7 +239,7 @@ class Pool:
             _checked(_libraries()[1].rbd_snap_create(handle, name.encode()), f"take a snapshot of {image}")
 
     def remove_snapshot(self, image: str, name: str) -> None:
-        """Fails with ENOENT if it is gone."""
+        """Remove an image's snapshot. Fails with ENOENT if it is gone."""
         with self._opened(image) as handle:
             _checked(_libraries()[1].rbd_snap_remove(handle, name.encode()), f"remove a snapshot of {image}")
 

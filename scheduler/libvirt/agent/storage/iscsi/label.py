@@ -31,7 +31,7 @@ def _label(sr: bytes) -> bytes:
 
 
 async def _sr_at(lun: Lun, offset: int) -> str:
-    """Empty unless a whole label is there."""
+    """Return the SR's uuid from the label at that offset, or "" unless a whole label is there."""
     block = await lun.read(offset, lun.block_bytes)
     sr = block[len(_MAGIC) :][:16]
     return str(uuid.UUID(bytes=sr)) if block == _label(sr).ljust(lun.block_bytes, b"\0") else ""
@@ -74,7 +74,7 @@ async def repair_label(lun: Lun, sr: str) -> None:
 
 
 def samples(size_bytes: int) -> list[tuple[int, int]]:
-    """Offset and length of what must be zeros on an empty LUN.
+    """Return the offset and length of each range that must be zeros on an empty LUN.
 
     Partition tables, file systems, RAID and volume managers all write near the start or the end. Reading everything would
     take hours, so the rest is sampled.

@@ -93,7 +93,7 @@ class Lun:
     """
 
     def __init__(self, spec: StorageSpec, session_id: int = 0) -> None:
-        """`session_id` has 40 bits; 0 is a random one.
+        """Prepare the session. `session_id` has 40 bits; 0 is a random one.
 
         At a login, the target ends the session with the same id and its commands (RFC 7143, 6.3.5). So with a fixed id, a
         write that has timed out cannot overtake a later one.
@@ -134,7 +134,7 @@ class Lun:
         return b"".join(pieces)
 
     async def write(self, offset: int, data: bytes) -> None:
-        """WRITE (16), padded with zeros to whole blocks. It is durable when this returns."""
+        """Write at the offset with WRITE (16), padded with zeros to whole blocks. It is durable when this returns."""
         data += bytes(-len(data) % self.block_bytes)
         for start in range(0, len(data), TRANSFER_BYTES_MAX):
             await self._write(offset + start, data[start : start + TRANSFER_BYTES_MAX])
@@ -150,7 +150,10 @@ class Lun:
         await self._unless_illegal(_SYNCHRONIZE_CACHE, b"")  # zeros that were read may be only in the cache
 
     async def _write(self, offset: int, data: bytes) -> None:
-        """Forcing one write to the medium spares the guests a flush of the whole cache, but a LUN need not offer it."""
+        """Write durably with one command, or with a flush after it.
+
+        Forcing one write to the medium spares the guests a flush of the whole cache, but a LUN need not offer it.
+        """
         if not await self._unless_illegal(self._block_command(0x8A, offset, len(data), _FORCE_UNIT_ACCESS), data):
             await self._command(self._block_command(0x8A, offset, len(data)), data, within_s=WRITE_S_MAX)
             await self._unless_illegal(_SYNCHRONIZE_CACHE, b"")
@@ -231,7 +234,10 @@ class Lun:
         )
 
     async def _await(self, begin: Callable[[], int], within_s: float, keeps_session: Callable[[int], bool]) -> int:
-        """Whatever goes wrong ends the session, so the library holds no pointer to a task or buffer afterwards."""
+        """Begin an operation of libiscsi, and wait for its status.
+
+        Whatever goes wrong ends the session, so the library holds no pointer to a task or buffer afterwards.
+        """
         where = f"{self.name} at {self._spec.addresses[0]}"
         self._forget_answer()
         try:

@@ -70,7 +70,7 @@ async def is_ready(running: Running, source_name: str) -> bool:
 
 
 async def end(running: Running, *, pivot: bool) -> None:
-    """A ready copy keeps the content of this instant. With `pivot`, the domain goes on with the copy."""
+    """End the mirror. A ready copy keeps the content of this instant. With `pivot`, the domain goes on with the copy."""
     flags = libvirt.VIR_DOMAIN_BLOCK_JOB_ABORT_PIVOT if pivot else 0
     await running.libvirt.call(running.domain.blockJobAbort, running.device, flags)
 

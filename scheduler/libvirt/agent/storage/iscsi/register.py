@@ -60,7 +60,7 @@ class Blocks(Protocol):
         ...
 
     async def write(self, offset: int, data: bytes) -> None:
-        """Padded with zeros to whole blocks."""
+        """Write at the offset, padded with zeros to whole blocks."""
         ...
 
 
@@ -118,7 +118,7 @@ class Register:
     """One host's access. That host runs one `store` or `settle` at a time. Methods raise HypervisorError."""
 
     def __init__(self, lun: Blocks, host: bytes, chance: random.Random | None = None) -> None:
-        """`host` is a uuid."""
+        """Use the register on that LUN as the host with the uuid `host`."""
         self._lun = lun
         self._host = host
         self._chance = chance or random.SystemRandom()
@@ -247,7 +247,7 @@ class Register:
         return Version(slot, len(body), xxhash.xxh3_64_intdigest(body))
 
     async def _read(self, offset: int, length: int) -> bytes:
-        """Empty for a bad sector."""
+        """Read from the LUN. The result is empty for a bad sector."""
         try:
             return await self._lun.read(offset, length)
         except Refused:

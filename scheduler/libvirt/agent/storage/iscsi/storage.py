@@ -171,7 +171,10 @@ class IscsiStorage(NetworkStorage):
             yield spare
 
     async def _vacate(self, catalog: Catalog, spare: Spare) -> bool:
-        """An extent is free once no domain has it open."""
+        """Get a spare's domain to stop using its extent, and return whether it has.
+
+        An extent is free once no domain has it open.
+        """
         connection = self._host.libvirt
         if not spare.domain or (domain := await connection.domain(spare.domain)) is None:
             return True
@@ -195,7 +198,10 @@ class IscsiStorage(NetworkStorage):
         """Erase and free the end of a vacated spare. What an entry or another spare also names is left to that one."""
 
         def without_domain(catalog: Catalog) -> Catalog:
-            """A later round must not resume a guest that its user has paused since."""
+            """Return the catalog in which the spare names no domain.
+
+            A later round must not resume a guest that its user has paused since.
+            """
             spare = catalog.spare(spare_id)
             assert spare is not None
             return catalog.with_spare(replace(spare, domain="", resumes=False, left_by=""))
@@ -253,7 +259,10 @@ class IscsiStorage(NetworkStorage):
         return place
 
     async def _make_blank(self, place: Place, size_bytes: int) -> None:
-        """`qemu-img create` cannot write into a slice. The padding makes the rest of the last table zeros."""
+        """Write an empty qcow2 image into an extent.
+
+        `qemu-img create` cannot write into a slice. The padding makes the rest of the last table zeros.
+        """
         with tempfile.TemporaryDirectory() as folder:
             await qemu.img("create", "-q", "-f", "qcow2", "-o", "compat=1.1", f"{folder}/blank", str(size_bytes))
             image = await trio.Path(folder, "blank").read_bytes()
