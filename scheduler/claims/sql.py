@@ -285,7 +285,8 @@ class SqlClaims:
     def all(self) -> Iterator[Claim]:
         """Every claim, in the order of owners, the held one of an owner first. SQLite reads only those that have changed."""
         with self._reading_all, self._engine.begin() as connection:
-            before, self._all = self._all, None  # a read that fails has used the changes up
+            before = self._all
+            self._all = None  # a read that fails has used the changes up
             changed = self._changes.take(connection)
             if before is None or changed is None:
                 found = read_all_claims(connection)

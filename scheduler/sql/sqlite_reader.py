@@ -31,7 +31,8 @@ class _Driver(sqlite3.Connection):
         return self._cursors[-1]
 
     def end_snapshot(self) -> None:
-        cursors, self._cursors = self._cursors, ()
+        cursors = self._cursors
+        self._cursors = ()
         for cursor in cursors:
             cursor.close()
         self.execute("ROLLBACK")

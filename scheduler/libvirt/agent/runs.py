@@ -148,7 +148,8 @@ class Runs:
             waiting = self._backing_off()
             vms = [vm for vm in self._vms if vm.uuid in self._runs]
             self._runs = {vm.uuid: self._runs[vm.uuid] for vm in vms}
-            before, self._stored = self._stored, dict(self._runs)
+            before = self._stored
+            self._stored = dict(self._runs)
             for vm in (each for each in vms if before.get(each.uuid) != self._stored[each.uuid]):
                 await trio.to_thread.run_sync(self._write, vm, self._stored[vm.uuid])
             while waiting and waiting <= self._backing_off() and not self._noted.is_set():

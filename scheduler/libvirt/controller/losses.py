@@ -133,7 +133,8 @@ class LossDetector:
             self._machine_silent_since_s = {}
             return
         after_s = (await Ring(self._hosts).settings()).failover_after_s
-        before, self._machine_silent_since_s = self._machine_silent_since_s, {}
+        before = self._machine_silent_since_s
+        self._machine_silent_since_s = {}
         async with trio.open_nursery() as nursery:
             for host, link in silent.items():
                 if host in self._verdicts and self._verdicts[host].was_stopped:

@@ -46,7 +46,8 @@ class BandwidthLimits:
         """See `Part`. Replacing a bucket keeps its queue."""
         egress = {veth_name(port.mac): port.egress for port in wanted.ports}
         ingress = {port_device(port.mac): port.ingress for port in wanted.ports}
-        known, self._unlimited = self._unlimited, set()
+        known = self._unlimited
+        self._unlimited = set()
         for namespace, limits in ((HOST, egress), (self._namespace, ingress)):
             free = {name for name, limit in limits.items() if not limit.rate_kbps}
             await namespace.batch("tc", *(f"qdisc del dev {name} root" for name in free - known), check=False)

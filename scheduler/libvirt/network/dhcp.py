@@ -58,7 +58,8 @@ class ServiceAddresses:
             addresses.add(f"{link_local(SERVICE_MAC)}/64")  # DHCPv6 and advertisements are sent from it
         if (metadata := dnsmasq.metadata_address(wanted)) and all(metadata != s.service_address for s in subnets):
             addresses.add(f"{metadata}/32")
-        last, self._applied = self._applied, None
+        last = self._applied
+        self._applied = None
         if last is None or last[1] != addresses or last[0] == wanted:
             await self._set(addresses)
         self._applied = wanted, addresses

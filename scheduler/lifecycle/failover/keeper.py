@@ -73,7 +73,8 @@ class FailoverKeeper:
         before, lost = self._lost, self._confirmed_losses()
         self._lost = lost
         self._due_s = trio.current_time() + CALM_POLL_S
-        stalled_before, self._stalled = self._stalled, self._stalled_servers()
+        stalled_before = self._stalled
+        self._stalled = self._stalled_servers()
         if lost.keys() - before.keys() or self._stalled != stalled_before:
             await self._refresher.poll()
         await self._follow_hosts(lost)

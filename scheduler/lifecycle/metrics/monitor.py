@@ -151,7 +151,8 @@ class Monitor:
 
         Hosts report the counters with the status of their networks, so no call is needed.
         """
-        earlier, self._readings = self._readings, {}
+        earlier = self._readings
+        self._readings = {}
         for key, subject in self._subjects.balancers.items():
             host, status = fabric.active.get(key, ""), fabric.balancers.get(key)
             if status and status.listeners and host in fabric.answered_s:

@@ -128,7 +128,8 @@ class Refresher:
         )
         usage = await self.database.block_briefly(self.claims.usage)
         # The inventories are older than these claims, and may still have the VM of one that was just released.
-        before, self._claimed_mib = self._claimed_mib, {each.limit.host_id: each.memory_mib for each in usage[0]}
+        before = self._claimed_mib
+        self._claimed_mib = {each.limit.host_id: each.memory_mib for each in usage[0]}
         claimed_mib = {host: max(mib, before.get(host, 0)) for host, mib in self._claimed_mib.items()}
         for each in awake:  # others have started it; its memory must not count twice when the watcher claims it
             claimed_mib[each.host_id] = claimed_mib.get(each.host_id, 0) + memory_claim_mib(each.memory_mib, each.vcpus)

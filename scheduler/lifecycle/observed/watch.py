@@ -106,7 +106,8 @@ class Watcher:
 
     def _narrow(self, whole: Comparison) -> Comparison:
         """Return what this poll has to look at."""
-        before, self._compared = self._compared, None
+        before = self._compared
+        self._compared = None
         if before is None or trio.current_time() >= self._all_due_s:
             self._all_due_s = trio.current_time() + ALL_EVERY_S
             return whole
@@ -138,7 +139,8 @@ class Watcher:
 
     async def _follow_offloaded(self, records: Records) -> None:
         """Claim for offloaded servers that others have started. A failure is logged once, and the reconciler shows it."""
-        before, self._unclaimed = self._unclaimed, set()
+        before = self._unclaimed
+        self._unclaimed = set()
         for server in records.servers:
             if server.offloaded and not server.is_offloaded and server.id not in records.busy:
                 try:

@@ -57,7 +57,8 @@ class PlanReader:
 
     def read(self, connection: Connection) -> PlanRecords:
         """See `read_records`."""
-        last, self._last = self._last, None  # a read that fails has used the changes up
+        last = self._last
+        self._last = None  # a read that fails has used the changes up
         changed = self._changes.take(connection)
         updated = (
             self._updated(connection, last, changed) if last and last.layout.ports and changed is not None else None

@@ -218,7 +218,8 @@ class RpcTransport(xmlrpc.client.Transport):
             held.abort()
 
     def close(self) -> None:
-        held, self._held = self._held, None
+        held = self._held
+        self._held = None
         if held is not None:
             held.close()
 

@@ -421,7 +421,8 @@ class PoolSession:
 
     async def close(self) -> None:
         """End the sessions at the pool, as far as it answers within some seconds."""
-        idle, self._idle = self._idle, []
+        idle = self._idle
+        self._idle = []
         with trio.CancelScope(deadline=trio.current_time() + 2 * GRACE_S, shield=True):
             async with trio.open_nursery() as nursery:
                 for worker in idle:

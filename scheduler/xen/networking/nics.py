@@ -78,7 +78,8 @@ class Nics:
         """See `Networking.update_cards`. One NIC that fails does not hold up the others."""
         cache = await self._context.now()
         failure, changed = None, False
-        agreed, self._agreeing = self._agreeing, {}
+        agreed = self._agreeing
+        self._agreeing = {}
         for vm in list(cache.table("VM").values()):
             server_id = "" if tags.is_snapshot(vm) else tags.server_of(vm, self._context.cluster)
             present = vifs_of(cache, vm)

@@ -358,7 +358,8 @@ class HostFabric(Fabric):
                 self._renumber()
             async with self._whole_plan_turn(recipient) if recipient.plan is None else nullcontext():
                 plan, call = wanted.plan, self._call_after(recipient.plan, recipient.status.serial)
-                offered_before, recipient.offered = recipient.offered, (call.digest, plan)
+                offered_before = recipient.offered
+                recipient.offered = (call.digest, plan)
                 status = await self._call(recipient, call)
             if status.accepted:
                 recipient.status = status

@@ -277,6 +277,7 @@ class Lun:
         return " ".join((_library().iscsi_get_error(self._context) or b"").decode(errors="replace").split())
 
     def _drop(self) -> None:
-        context, self._context = self._context, None
+        context = self._context
+        self._context = None
         if context is not None:
             _library().iscsi_destroy_context(context)
