@@ -44,3 +44,5 @@ class Shortage:
     text: str
     index: int = 0
     quota: str = ""
+    is_quota: bool = False
+    """Whether the cause is any quota, counted or claimed, and not the room on the hosts."""

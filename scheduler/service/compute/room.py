@@ -150,7 +150,7 @@ def _over_counted(connection: Connection, request: CheckRoom) -> Iterator[Shorta
         if added > 0 and (limit := quotas.limit_in_force(connection, name, own.get(name))) is not None:
             used = quotas.count_in_force(connection, request.project, name, own.get(name))
             if used + added > limit:
-                yield Shortage(_quota_text(COUNTED[name], added, used, limit), quota=name)
+                yield Shortage(_quota_text(COUNTED[name], added, used, limit), quota=name, is_quota=True)
 
 
 def _over_claimed(context: Context, project: str, wanted: Sequence[Wanted]) -> Iterator[Shortage]:
@@ -160,7 +160,8 @@ def _over_claimed(context: Context, project: str, wanted: Sequence[Wanted]) -> I
         limit, used = getattr(limits, quota.name), getattr(usage, quota.name)
         amounts = [each.get(quota.name, 0) for each in additions]
         if limit is not None and any(amounts) and used + sum(amounts) > limit:
-            yield Shortage(_quota_text(quota, sum(amounts), used, limit), amounts.index(max(amounts)))
+            text = _quota_text(quota, sum(amounts), used, limit)
+            yield Shortage(text, amounts.index(max(amounts)), is_quota=True)
 
 
 def _addition(wanted: Wanted) -> dict[str, int]:
