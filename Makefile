@@ -28,7 +28,7 @@ help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
 	@echo "make quick [BASE=…]  a first answer in two minutes: ruff, mypy, and the tests nearest to what differs from BASE=HEAD"
 	@echo "make test [ARGS=…]   the fast tests, in JOBS=2 processes (ARGS go to pytest; ORDER=random shuffles)"
-	@echo "make test-all        the same with the tests that are marked cluster or slow"
+	@echo "make test-all        the same with the tests that are marked medium, slow or cluster"
 	@echo "make suite NAME=… [SIZE=full]  install what a suite of .ci/suites.toml needs, run it and record its pass; for root"
 	@echo "make suites          every suite at the usual size, unless it has passed with its present files (SINCE=now: all)"
 	@echo "make long            the same at full size: hours"
@@ -118,7 +118,7 @@ run: $(STAMP) $(if $(filter libvirt --hypervisor=libvirt,$(ARGS)),libvirt)
 # tests/support/selection.py chooses the fast tests and the order of the files.
 PYTEST = $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder $(if $(ORDER),--order $(ORDER))
 test: $(DEV_STAMP)
-	$(PYTEST) -m fast $(ARGS)
+	$(PYTEST) -m "fast and not medium" $(ARGS)
 
 test-all: $(DEV_STAMP)
 	$(PYTEST) $(ARGS)

@@ -123,7 +123,7 @@ def main() -> int:
         command = ["make", "--silent", "--no-print-directory", "check-python"]
         checks = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
         print(f"Changed files: {len(changed)}. Running the nearest tests, with ruff and mypy beside them.", flush=True)
-        tests_code = pytest.main(["-m", "fast", *files[:FILES_MAX]], plugins=[deadline])
+        tests_code = pytest.main(["-m", "fast and not medium", *files[:FILES_MAX]], plugins=[deadline])
         checks.wait()
         output.seek(0)
         print(output.read(), end="")

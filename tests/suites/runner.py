@@ -69,10 +69,11 @@ class Runner:
         self._add(Result(f"make {target}", seconds=time.monotonic() - began, problem="" if is_done else "see above"))
 
     def run_fast_tests(self) -> None:
-        """Run `make test`. Later suites leave these tests out, and count their results."""
+        """Run `make test`, with the tests that are marked `medium`. Later suites leave these out, and count their results."""
         with pytest_run() as run:
             _say("make test")
-            run.start([".ci/offline", "make", "test", f"ARGS={shlex.join(run.options)}"], _environment(Size.USUAL))
+            arguments = shlex.join([*run.options, "-m", "fast"])
+            run.start([".ci/offline", "make", "test", f"ARGS={arguments}"], _environment(Size.USUAL))
             self._follow(run, [], Size.USUAL, workers=2)
         if run.pending is None or run.pending:
             self._not_whole = "`make test` broke off"

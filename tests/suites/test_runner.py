@@ -40,7 +40,7 @@ full_seconds = 1
 """
 MAKEFILE = f"""
 test:
-\t{sys.executable} -m pytest -m fast $(ARGS)
+\t{sys.executable} -m pytest -m "fast and not medium" $(ARGS)
 check tool:
 \techo $@ >>ran; test ! -e $@-is-broken
 """
@@ -51,6 +51,7 @@ def note(text):
     with open("ran", "a") as file:
         print(text + os.environ["RINGSTEAD_FULL_SIZE"], file=file)
 
+@pytest.mark.medium  # `make test` alone leaves it out, and CI must not
 def test_fast(): note("{name}-fast")
 
 @pytest.mark.slow
@@ -107,7 +108,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFi
         ".ci/suites.toml": SUITES,
         ".ci/expected-skips.toml": '[[skip]]\ntests = ["checks/"]\nmessage = "listed"\nwhy = ""\n',
         ".gitignore": "__pycache__\n",
-        "pytest.ini": f"[pytest]\naddopts = {plugins}\nmarkers =\n  slow\n  fast\n",
+        "pytest.ini": f"[pytest]\naddopts = {plugins}\nmarkers =\n  slow\n  medium\n  fast\n",
         "Makefile": MAKEFILE,
         "b.txt": "",
         "c.sh": "echo c >>ran",

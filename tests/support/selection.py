@@ -1,8 +1,9 @@
 """A pytest plugin that decides which tests `make test` runs, and in which order.
 
-Selection. A test gets the mark `fast` unless it has the mark `cluster` or `slow`; `make test` runs `-m fast`. A few
-cluster tests carry `fast` themselves, so that `make test` also starts a real cluster. A test gets `cluster` by itself if
-one of its fixtures asks for `real_processes`. A list of slow files was rejected: it would be far from the tests, and age.
+Selection. A test gets the mark `fast` unless it has the mark `cluster` or `slow`. CI always runs these, and `make test`
+runs those of them that are not marked `medium`. A few cluster tests carry `fast` themselves, so that `make test` also
+starts a real cluster. A test gets `cluster` by itself if one of its fixtures asks for `real_processes`. A list of slow
+files was rejected: it would be far from the tests, and age.
 
 Order. Files with slow tests come first, so that no process is left alone with a long file at the end. `--order random`
 shuffles the files and the tests of each file, and `--order SEED` repeats that. The tests of a file stay together, because
