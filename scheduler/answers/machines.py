@@ -32,7 +32,7 @@ class MachineWork:
 
 @dataclass(frozen=True)
 class MachineDetails:
-    """`record.log` is empty; `ShowMachineLog` has it.
+    """A machine as clients see it. `record.log` is empty; `ShowMachineLog` has it.
 
     key           of the installer that runs on it now; empty if none or several claim to
     is_approved   that installer is known to run on this machine: its BMC has started it, or the operator has named its key

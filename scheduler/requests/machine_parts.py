@@ -26,14 +26,14 @@ class CreateMachineEntry(Request[str], action="machine.entry-create"):
 
 
 class EditMachineEntry(Request[None], action="machine.entry-set"):
-    """`edit` gets the entry, and returns the fields that change."""
+    """Change a machine's entry. `edit` gets the entry, and returns the fields that change."""
 
     name: str
     edit: Callable[[dict[str, Any]], Mapping[str, Any]]
 
 
 class ListMachinePorts(Request["tuple[MachinePortRecord, ...]"], action="machine-port.list"):
-    """Those that match what is given, the oldest first."""
+    """List the ports of machines, the oldest first: all, those of one machine, or the one of this id."""
 
     machine_id: str = ""
     id: str = ""
@@ -48,7 +48,7 @@ class CreateMachinePort(Request["MachinePortRecord"], action="machine-port.creat
 
 
 class EditMachinePort(Request["MachinePortRecord"], action="machine-port.set"):
-    """`edit` may change the machine, the MAC and the attributes."""
+    """Change a machine's port. `edit` may change its machine, its MAC and its attributes."""
 
     name: str
     edit: Callable[[MachinePortRecord], MachinePortRecord]
@@ -67,14 +67,14 @@ class AttachMachineVif(Request[None], action="machine.vif-attach"):
 
 
 class DetachMachineVif(Request[None], action="machine.vif-detach"):
-    """Without `port`, whichever it has. A deployed system keeps its addresses."""
+    """Detach a machine's VIF; without `port`, whichever it has. A deployed system keeps its addresses."""
 
     name: str
     port: str = ""
 
 
 class ListChassis(Request["tuple[ChassisRecord, ...]"], action="chassis.list"):
-    """All, the oldest first, or the one of this id."""
+    """List all chassis, the oldest first, or the one of this id."""
 
     id: str = ""
 
@@ -86,13 +86,13 @@ class CreateChassis(Request["ChassisRecord"], action="chassis.create"):
 
 
 class EditChassis(Request["ChassisRecord"], action="chassis.set"):
-    """`edit` gets the attributes, and returns those that change."""
+    """Change a chassis. `edit` gets the attributes, and returns those that change."""
 
     name: str
     edit: Callable[[dict[str, Any]], Mapping[str, Any]]
 
 
 class DeleteChassis(Request[None], action="chassis.delete"):
-    """It must have no machines."""
+    """Delete a chassis. It must have no machines."""
 
     name: str

@@ -10,9 +10,10 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Final
 
-from scheduler.requests.base import Request
+from scheduler.requests.base import AnswerJson, Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.machines import MachineJson, NewcomerJson
     from scheduler.answers.machines import JoinPlan, MachineDetails, Newcomer
     from scheduler.records.infrastructure.machines import NodeSetup
 
@@ -60,35 +61,36 @@ class SetMachine(Request["MachineDetails"], action="machine.set"):
     in_maintenance: bool | None = None
 
 
-class ListMachines(Request["tuple[MachineDetails, ...]"], action="machine.list"):
-    pass
+class ListMachines(Request["tuple[MachineDetails, ...]", AnswerJson["list[MachineJson]"]], action="machine.list"):
+    """List all enrolled machines."""
 
 
-class ListNewcomers(Request["tuple[Newcomer, ...]"], action="machine.newcomer-list"):
-    pass
+class ListNewcomers(Request["tuple[Newcomer, ...]", AnswerJson["list[NewcomerJson]"]], action="machine.newcomer-list"):
+    """List the running installers that belong to no machine yet."""
 
 
 class ShowMachine(Request["MachineDetails"], action="machine.show"):
     name: str
 
 
-class ShowMachineLog(Request[str], action="machine.log-show"):
-    """The log of its running installer, or else that of its last task."""
+class ShowMachineLog(Request[str, AnswerJson[str]], action="machine.log-show"):
+    """Read the log of a machine's running installer, or else that of its last task."""
 
     name: str
 
 
 class DeleteMachine(Request[None], action="machine.delete"):
-    """Forget it; its disks and its power stay as they are. A deployed machine or a node needs `force`."""
+    """Forget a machine. Its disks and its power stay as they are. A deployed machine or a node needs `force`."""
 
     name: str
     force: bool = False
 
 
 class PowerMachine(Request["MachineDetails"], action="machine.power"):
-    """`change` is `on`, `off`, `cycle`, `shutdown`, or empty to ask the BMC. It is answered when the BMC confirms it.
+    """Switch a machine's power, or only read it. It is answered when the BMC confirms it.
 
-    A node is switched off only if it may stop, or with `force`. Without a BMC the error says which button to press.
+    `change` is `on`, `off`, `cycle`, `shutdown`, or empty to ask the BMC. A node is switched off only if it may stop, or
+    with `force`. Without a BMC the error says which button to press.
     """
 
     name: str
@@ -96,14 +98,14 @@ class PowerMachine(Request["MachineDetails"], action="machine.power"):
     force: bool = False
 
 
-class ShowBootDevice(Request["tuple[str, bool]"], action="machine.boot-device-show"):
-    """The device, which is empty if none is set, and whether it holds for later boots too."""
+class ShowBootDevice(Request["tuple[str, bool]", AnswerJson["list[str | bool]"]], action="machine.boot-device-show"):
+    """Ask a machine's BMC for its boot device, which is empty if none is set, and whether it holds for later boots too."""
 
     name: str
 
 
 class SetBootDevice(Request[None], action="machine.set-boot-device"):
-    """`device` is `pxe`, `disk`, `cdrom` or `bios`."""
+    """Tell a machine's BMC what to boot from. `device` is `pxe`, `disk`, `cdrom` or `bios`."""
 
     name: str
     device: str
@@ -227,7 +229,7 @@ class AbortMachine(Request["MachineDetails"], action="machine.abort"):
 
 
 class ChooseBoot(Request[bool], action="machine.choose-boot", reads=True):
-    """Whether a machine that boots from the network gets the installer. Otherwise it goes on to its disk."""
+    """Ask whether a machine that boots from the network gets the installer. Otherwise it goes on to its disk."""
 
     mac: str = ""
     uuid: str = ""

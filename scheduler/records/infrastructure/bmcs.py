@@ -7,7 +7,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class BmcRecord:
-    """`id` is the host's or its machine's. The controller fences it after `fence_after_s` of silence; 0: never."""
+    """The BMC of a host or a machine, under that one's id.
+
+    The controller fences the host after `fence_after_s` of silence; 0: never.
+    """
 
     id: str
     url: str

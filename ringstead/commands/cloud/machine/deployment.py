@@ -53,7 +53,8 @@ def deploy(session: Session, name: str, image: str, disk: str, project: str, yes
         raise RingsteadError(f"machine {record.name} is deployed; run {command_text('undeploy', record.name)} first")
     if needs_inspection(details) and not record.node:
         session.send(ShowImage(image, project))  # a mistyped name should not cost a boot
-        record = follow(session, session.send(InspectMachine(name), typed=True)).record
+        inspecting = session.send(InspectMachine(name), typed=True)
+        record = follow(session, inspecting).record
     inventory = record.hardware.inventory
     if inventory and any(each.serial == disk and not is_empty(each) for each in inventory.disks):
         with for_people(session):
@@ -77,16 +78,24 @@ def undeploy(
     """Erase the disks that were written, and free the machine."""
     record = session.send(ShowMachine(name), typed=True).record
     inventory = record.hardware.inventory
-    gone = [each for each in record.disks if inventory and all(disk.serial != each for disk in inventory.disks)]
-    serials = dict.fromkeys((*(each for each in record.disks if each not in gone), *disks), "erased")
+    gone = []
+    if inventory:
+        present = {disk.serial for disk in inventory.disks}
+        gone = [serial for serial in record.disks if serial not in present]
+    written = [serial for serial in record.disks if serial not in gone]
+    serials = dict.fromkeys((*written, *disks), "erased")
     if serials and inventory:
         with for_people(session):
             print_disks(inventory, serials)
     confirm(safe_text(f"Stop what runs on {record.name}, and erase {', '.join(serials)}?"), yes=yes or not serials)
     started = session.send(UndeployMachine(name, disks, quick, erase_devices), typed=True)
-    results = {f"erased{' quickly' * quick}": list(serials), "not found, and not erased": gone}
-    parts = [f"{what}: {', '.join(which)}" for what, which in results.items() if which]
-    finish(session, started, "; ".join(["is available", *parts]))
+    outcome = "is available"
+    if serials:
+        erased = "erased quickly" if quick else "erased"
+        outcome += f"; {erased}: {', '.join(serials)}"
+    if gone:
+        outcome += f"; not found, and not erased: {', '.join(gone)}"
+    finish(session, started, outcome)
 
 
 COMMANDS = (deploy, undeploy)

@@ -7,13 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.database.text import note
 from ringstead.commands.cloud.machine.following import follow, started_text
 from ringstead.commands.cloud.machine.options import machine_fields, machine_options, parse_key, wait_option
 from ringstead.commands.cloud.machine.text import command_text, print_disks, say
 from ringstead.commands.cloud.options import given
 from ringstead.commands.cloud.session import Session, pass_session
-from ringstead.commands.output import count_text
+from ringstead.commands.output import count_text, print_note
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
 from scheduler.requests.machines import AddMachine, DeleteMachine, InspectMachine, ListMachines, SetMachine
@@ -25,9 +24,13 @@ _LOGIN_OPTIONS = ("bmc_user", "bmc_password", "bmc_password_file", "fingerprint"
 
 
 def needs_inspection(details: MachineDetails) -> bool:
-    """Whether a command that plans to write should first start the installer. A system in use is not stopped for a plan."""
+    """Tell whether a command that plans to write should first start the installer, to get a fresh inventory.
+
+    It need not if an approved installer runs. A system in use is not stopped for a plan.
+    """
     is_in_use = details.record.state.value == "deployed" or (details.record.node and details.bmc)
-    return not (is_in_use or (details.key and details.is_approved))
+    has_installer = details.key and details.is_approved
+    return not (is_in_use or has_installer)
 
 
 @click.command()
@@ -52,7 +55,9 @@ def add(session: Session, name: str, inspect: bool, **options: Any) -> None:
         say(session, details, f"is enrolled as the node {details.record.node}")
     elif not (details.bmc or details.macs):
         say(session, details, "is enrolled")
-        note(f"start the installer on it; then `ringstead machine approve KEY {name}`, with the key on its screen")
+        print_note(
+            f"start the installer on it; then `ringstead machine approve KEY {name}`, with the key on its screen"
+        )
     elif not inspect:
         say(session, details, f"is enrolled; {command_text('inspect', name)} reads its hardware")
     else:
@@ -60,19 +65,27 @@ def add(session: Session, name: str, inspect: bool, **options: Any) -> None:
 
 
 def _inspect_new(session: Session, enrolled: MachineDetails) -> None:
+    """Inspect a machine that was just enrolled. If that is refused, say so in a note; the command still succeeds."""
     try:
         details = session.send(InspectMachine(enrolled.record.id), typed=True)
     except RingsteadError as error:
         say(session, enrolled, "is enrolled, but not inspected")
         if isinstance(error, ClusterDown):
             raise
-        then = f"; then {command_text('inspect', enrolled.record.name)}" * ("inspect" not in str(error))
-        note(f"{error}{then}")
+        print_note(_with_advice_to_inspect(str(error), enrolled.record.name))
         return
     _finish_inspection(session, details)
 
 
+def _with_advice_to_inspect(refusal: str, name: str) -> str:
+    """Add the command `machine inspect` to a refusal, unless its text speaks of that. Only the wording depends on this."""
+    if "inspect" in refusal:
+        return refusal
+    return f"{refusal}; then {command_text('inspect', name)}"
+
+
 def _finish_inspection(session: Session, details: MachineDetails) -> None:
+    """Wait for an inspection and print the hardware. With `--no-wait`, only say that it has started."""
     if details.work and not session.wait:
         say(session, details, started_text(details))
     else:
@@ -80,11 +93,14 @@ def _finish_inspection(session: Session, details: MachineDetails) -> None:
 
 
 def _say_hardware(session: Session, details: MachineDetails, outcome: str) -> None:
-    if (inventory := details.record.hardware.inventory) is None:
+    """Print `machine NAME OUTCOME`, with a summary of its hardware and a table of its disks if they are known."""
+    inventory = details.record.hardware.inventory
+    if inventory is None:
         say(session, details, outcome)
         return
-    counts = count_text(inventory.cpu_count, "processor"), count_text(len(inventory.disks), "disk")
-    say(session, details, f"{outcome}: {counts[0]}, {size_text(inventory.memory_bytes)} of memory, {counts[1]}")
+    processors = count_text(inventory.cpu_count, "processor")
+    disks = count_text(len(inventory.disks), "disk")
+    say(session, details, f"{outcome}: {processors}, {size_text(inventory.memory_bytes)} of memory, {disks}")
     if inventory.disks and not session.as_json:
         print_disks(inventory)
 
@@ -102,7 +118,8 @@ def approve(session: Session, key: str, name: str) -> None:
     records = [each["record"] for each in session.send(ListMachines())["answer"]]
     is_known = any(name in (each["name"], each["id"]) for each in records)
     request = SetMachine(name, key=key) if is_known else AddMachine(name, key=key, id=str(uuid.uuid4()))
-    _say_hardware(session, session.send(request, typed=True), "is approved" if is_known else "is enrolled")
+    details = session.send(request, typed=True)
+    _say_hardware(session, details, "is approved" if is_known else "is enrolled")
 
 
 @click.command()

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.narrow_table import narrow_table, wrapped
-from ringstead.commands.cloud.printing import Columns, rows_of
-from ringstead.commands.cloud.resources import Fields
+from ringstead.commands.cloud.printing import print_items
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
-from ringstead.commands.output import safe_text
+from ringstead.commands.output import safe_text, wrapped
 from ringstead.settings.sizes import size_text
 from scheduler.requests.machines import ListMachines, ListNewcomers, ShowMachine, ShowMachineLog
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.machines import InventoryJson, MachineJson, NewcomerJson
 
 _MODULES: Final = ("enrolment", "checking", "power", "deployment", "joining", "netboot")
 """The modules of this folder that have further commands, each in its `COMMANDS`. `list` and `show` start without them."""
@@ -25,29 +27,30 @@ _SECTIONS: Final = {
     "Install": "join deploy undeploy abort log",
     "Power": "power boot-device",
 }
-_COLUMNS: Final[Columns] = {
+_COLUMNS: Final[Mapping[str, Callable[[MachineJson], object]]] = {
     "NAME": lambda each: each["record"]["name"],
-    "STATE": lambda each: each["record"]["state"] + " (maintenance)" * each["record"]["in_maintenance"],
+    "STATE": lambda each: _state_text(each),
     "POWER": lambda each: each["record"]["power"],
     "RUNS": lambda each: _system_text(each),
-    "CPUS": lambda each: _inventory(each).get("cpu_count", ""),
-    "MEMORY": lambda each: size_text(_inventory(each)["memory_bytes"]) if _inventory(each) else "",
-    "DISKS": lambda each: len(_inventory(each)["disks"]) if _inventory(each) else "",
+    "CPUS": lambda each: _hardware_cell(each, "CPUS"),
+    "MEMORY": lambda each: _hardware_cell(each, "MEMORY"),
+    "DISKS": lambda each: _hardware_cell(each, "DISKS"),
     "BMC": lambda each: each["bmc"]["url"] if each["bmc"] else "",
 }
-_NEWCOMER_COLUMNS: Final[Columns] = {
-    "KEY": "key",
+_NEWCOMER_COLUMNS: Final[Mapping[str, Callable[[NewcomerJson], object]]] = {
+    "KEY": lambda each: each["key"],
     "MAC": lambda each: safe_text(each["inventory"]["boot_mac"]),
     "PRODUCT": lambda each: safe_text(f"{each['inventory']['vendor']} {each['inventory']['product']}".strip()),
     "SERIAL": lambda each: safe_text(each["inventory"]["serial"]),
-    "CPUS": lambda each: each["inventory"]["cpu_count"],
-    "MEMORY": lambda each: size_text(each["inventory"]["memory_bytes"]),
-    "DISKS": lambda each: len(each["inventory"]["disks"]),
+    "CPUS": lambda each: _hardware(each["inventory"])["CPUS"],
+    "MEMORY": lambda each: _hardware(each["inventory"])["MEMORY"],
+    "DISKS": lambda each: _hardware(each["inventory"])["DISKS"],
 }
 _NUMBERS: Final = ("CPUS", "MEMORY", "DISKS")
 
 
 def _more() -> list[click.Command]:
+    """Import the group's other modules, and return their commands."""
     return [command for name in _MODULES for command in import_module(f"{__package__}.{name}").COMMANDS]
 
 
@@ -56,33 +59,52 @@ def machine() -> None:
     """Physical machines: install nodes and images on them."""
 
 
-def _inventory(details: Fields) -> Fields:
-    return details["record"]["hardware"].get("inventory") or {}
+def _hardware(inventory: InventoryJson) -> dict[str, object]:
+    """Return the cells that sum up an inventory, by their columns."""
+    return {
+        "CPUS": inventory["cpu_count"],
+        "MEMORY": size_text(inventory["memory_bytes"]),
+        "DISKS": len(inventory["disks"]),
+    }
 
 
-def _system_text(details: Fields) -> str:
+def _hardware_cell(details: MachineJson, column: str) -> object:
+    """Return a machine's cell in the column CPUS, MEMORY or DISKS; empty if it was never inspected."""
+    inventory = details["record"]["hardware"].get("inventory")
+    return _hardware(inventory)[column] if inventory else ""
+
+
+def _state_text(details: MachineJson) -> str:
+    record = details["record"]
+    return f"{record['state']} (maintenance)" if record["in_maintenance"] else record["state"]
+
+
+def _system_text(details: MachineJson) -> str:
+    """Say what runs on a machine: the installer, a node, or an image. Empty if none does."""
     if details["key"]:
         return "installer" if details["is_approved"] else "installer (not approved)"
-    node = details["record"]["node"]
-    return f"node {node}" if node else details["image"] and f"image {details['image']}"
+    if node := details["record"]["node"]:
+        return f"node {node}"
+    return f"image {details['image']}" if details["image"] else ""
 
 
 @machine.command(name="list")
 @pass_session
 def list_(session: Session) -> None:
     """List machines, and installers that wait for approval."""
-    machines, newcomers = session.send(ListMachines())["answer"], session.send(ListNewcomers())["answer"]
+    machines = session.send(ListMachines())["answer"]
+    newcomers = session.send(ListNewcomers())["answer"]
     if session.as_json:
         click.echo(json.dumps({"machines": machines, "newcomers": newcomers}))
         return
-    narrow_table(list(_COLUMNS), rows_of(machines, _COLUMNS), ["BMC", *_NUMBERS], right=_NUMBERS)
+    print_items(machines, _COLUMNS, right=_NUMBERS, optional=["BMC", *_NUMBERS])
     for each in machines:
-        if line := each["work"]["prompt"] if each["work"] else each["record"]["fault"]:
+        line = each["work"]["prompt"] if each["work"] else each["record"]["fault"]
+        if line:
             click.echo(wrapped(safe_text(f"{each['record']['name']}: {line}")), err=True)
     if newcomers:
         click.echo("\nWaiting for approval:")
-        rows = rows_of(newcomers, _NEWCOMER_COLUMNS)
-        narrow_table(list(_NEWCOMER_COLUMNS), rows, [*_NUMBERS, "PRODUCT"], right=_NUMBERS)
+        print_items(newcomers, _NEWCOMER_COLUMNS, right=_NUMBERS, optional=[*_NUMBERS, "PRODUCT"])
         click.echo("If a machine's screen shows the key: `ringstead machine approve KEY NAME`")
 
 

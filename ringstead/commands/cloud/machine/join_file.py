@@ -38,7 +38,7 @@ _KEYS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One machine. `wanted.ssh_keys` are as written: key pairs, files or keys."""
+    """One machine of the file. `wanted.ssh_keys` are as written: key pairs, files or keys."""
 
     wanted: PlanJoin
     key: str
@@ -46,20 +46,24 @@ class Entry:
     source: str
 
     def enrolment(self) -> AddMachine:
-        """Reads the password, which a machine that is enrolled already does not need. Raises UsageError."""
-        values, name = self.values, self.wanted.name
+        """Make the request that enrols this machine. Raises UsageError.
+
+        Only this reads the BMC's password, since a machine that is enrolled already does not need it.
+        """
+        values = self.values
+        name = self.wanted.name
         if not any(values.get(each) for each in ("bmc", "mac", "key")):
             raise UsageError(f"{self.source}: there is no such machine; give its bmc, mac or key to enrol it")
         try:
             login = _login(name, values) if "bmc" in values else {}
         except (RingsteadError, ValueError) as error:
             raise UsageError(f"{self.source}: {error}") from None
-        macs = tuple(filter(None, [self.wanted.mac]))
+        macs = (self.wanted.mac,) if self.wanted.mac else ()
         return AddMachine(name, boot_from=values.get("boot_from", ""), macs=macs, key=self.key, **login)
 
 
 def read_entries(path: Path) -> list[Entry]:
-    """Raises UsageError, which names the file and the cause."""
+    """Read and check a file of machines, and return an entry for each. Raises UsageError, which names file and cause."""
     with path.open("rb") as file:
         content = file.read(FILE_BYTES_MAX + 1)
     try:
@@ -71,6 +75,7 @@ def read_entries(path: Path) -> list[Entry]:
 
 
 def _entries(document: dict[str, Any], path: Path) -> list[Entry]:
+    """Check the parsed file, and return an entry for each machine, with the defaults filled in. Raises ValueError."""
     for name in document.keys() & _KEYS:
         raise ValueError(f"{name} belongs below [defaults] or [machines.NAME]")
     _refuse_unknown(document, ("defaults", "machines"), "table")
@@ -88,24 +93,36 @@ def _entries(document: dict[str, Any], path: Path) -> list[Entry]:
         if not name:
             raise ValueError("a machine needs a name")
         own = _values(table, where, path.parent)
-        replaced = [key for group in (_PASSWORD, _TRUST) if own.keys() & group for key in group]
-        values = {key: value for key, value in defaults.items() if key not in replaced} | own
+        values = _with_defaults(own, defaults)
         entries.append(Entry(_wanted(name, values), values.get("key", ""), values, f"{path}: {where}"))
     for key in ("bmc", "mac", "address", "key", "replace"):
         refuse_shared(key, ((each.wanted.name, each.values.get(key, "")) for each in entries))
     return entries
 
 
+def _with_defaults(own: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the defaults to a machine's values. Its own source of the password, or of trust, replaces all default ones."""
+    replaced: list[str] = []
+    for group in (_PASSWORD, _TRUST):
+        if own.keys() & group:
+            replaced += group
+    return {key: value for key, value in defaults.items() if key not in replaced} | own
+
+
 def refuse_shared(what: str, values: Iterable[tuple[str, str]]) -> None:
-    """Raises ValueError if two machines have the same value."""
+    """Raise ValueError if two machines have the same value for `what`. `values` are pairs of a machine and its value."""
     owners: dict[str, str] = {}
     for name, written in values:
         value = written.partition("/")[0] if what == "address" else written
-        if value and (first := owners.setdefault(value.lower(), name)) != name:
+        if not value:
+            continue
+        first = owners.setdefault(value.lower(), name)
+        if first != name:
             raise ValueError(f"{first} and {name} have the same {what}, {short(value)}")
 
 
 def _refuse_unknown(names: Iterable[str], known: Collection[str], noun: str) -> None:
+    """Raise ValueError for the first name that is not known, with a similar known one as a hint."""
     for name in names:
         if name not in known:
             near = difflib.get_close_matches(name.lower(), known, n=1)
@@ -114,6 +131,7 @@ def _refuse_unknown(names: Iterable[str], known: Collection[str], noun: str) -> 
 
 
 def _values(table: object, where: str, folder: Path) -> dict[str, Any]:
+    """Check one table of the file, and return its values in their usual form. Raises ValueError, which names `where`."""
     try:
         if not isinstance(table, dict):
             raise UsageError("this must be a table, with single brackets")
@@ -128,16 +146,21 @@ def _values(table: object, where: str, folder: Path) -> dict[str, Any]:
 
 
 def _value(key: str, value: object, folder: Path) -> object:
+    """Check a value for its key, and return it as a flag, a tuple of texts, or a text. Raises UsageError."""
     if key in _FLAGS:
         if not isinstance(value, bool):
             raise UsageError(f"{key} must be true or false, without quotes")
         return value
     if key in _LISTS:
-        return tuple(_text(key, each, folder) for each in (value if isinstance(value, list) else [value]))
-    return _text(key, str(value) if key == "zone" and type(value) is int else value, folder)
+        items = value if isinstance(value, list) else [value]
+        return tuple(_text(key, item, folder) for item in items)
+    if key == "zone" and type(value) is int:
+        value = str(value)
+    return _text(key, value, folder)
 
 
 def _text(key: str, value: object, folder: Path) -> str:
+    """Check a text for its key, and return its usual form. A file's path is taken relative to `folder`."""
     if not isinstance(value, str):
         raise UsageError(f"{key} must be text in quotes, not {short(repr(value))}")
     text = value.strip()
@@ -148,26 +171,36 @@ def _text(key: str, value: object, folder: Path) -> str:
     path = str(folder / os.path.expanduser(text))
     if key.endswith("_file") or (key == "ssh_keys" and os.path.isfile(path)):
         return path
-    return parse_key(text) if key == "key" else str(BmcAddress.parse(text)) if key == "bmc" else text
+    if key == "key":
+        return parse_key(text)
+    if key == "bmc":
+        return str(BmcAddress.parse(text))
+    return text
 
 
 def _wanted(name: str, values: Mapping[str, Any]) -> PlanJoin:
+    """Make the request that plans a machine's join from its values in the file."""
     renamed = {"compute": "is_host", "replace": "replaces"}
     same = ("zone", "address", "gateway", "mac", "bridge", "system_disk", *_LISTS)
-    return PlanJoin(name, **{renamed.get(key, key): values[key] for key in (*same, *renamed) if key in values})
+    given = [key for key in (*same, *renamed) if key in values]
+    return PlanJoin(name, **{renamed.get(key, key): values[key] for key in given})
 
 
 def _login(name: str, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the BMC's fields of `AddMachine` from a machine's values. The password is read, or asked for."""
     if "bmc_user" not in values:
         raise UsageError("bmc needs bmc_user")
     for group in (_PASSWORD, _TRUST):
         if sum(bool(values.get(key)) for key in group) > 1:
             raise UsageError(f"give only one of {', '.join(group)}")
-    address, verify = BmcAddress.parse(values["bmc"]), "system"
+    address = BmcAddress.parse(values["bmc"])
+    verify = "system"
     if address.protocol == "redfish":  # the defaults may serve BMCs of both kinds
-        pins, ca_file = tuple(filter(None, [values.get("fingerprint")])), values.get("ca_file")
-        verify = verify_setting(pins, ca_file and Path(ca_file), values.get("insecure", False)) or verify
-    file, variable = values.get("bmc_password_file"), values.get("bmc_password_env", BMC_PASSWORD_VARIABLE)
-    password = read_password(f"password of the BMC of {name}", file and Path(file), variable, "bmc_password_file")
+        pins = (values["fingerprint"],) if "fingerprint" in values else ()
+        ca_file = Path(values["ca_file"]) if "ca_file" in values else None
+        verify = verify_setting(pins, ca_file, values.get("insecure", False)) or verify
+    file = Path(values["bmc_password_file"]) if "bmc_password_file" in values else None
+    variable = values.get("bmc_password_env", BMC_PASSWORD_VARIABLE)
+    password = read_password(f"password of the BMC of {name}", file, variable, "bmc_password_file")
     login = BmcLogin(address, values["bmc_user"], password, verify)
     return {"bmc": values["bmc"], "user": login.user, "password": login.password, "verify": login.verify}

@@ -49,22 +49,27 @@ class _Run:
     """One command's work on its machines. A machine's failure is noted, so that those of all are reported together."""
 
     def __init__(self, session: Session, *, dry_run: bool) -> None:
-        self.session, self.dry_run = session, dry_run
+        self.session = session
+        self.dry_run = dry_run
         self.wanted: list[PlanJoin] = []
         self._inspections: list[MachineDetails] = []
         self._failures: list[str] = []
 
     def send(self, name: str, request: Request[A]) -> A | None:
-        """None if it is refused. For a single machine, a refusal is raised as it is."""
+        """Send a request about the machine `name`, and return its answer. A refusal is noted as a failure, and gives None.
+
+        For a single machine, a refusal is raised as it is.
+        """
         try:
             return self.session.send(request, typed=True)
         except RingsteadError as error:
             if len(self.wanted) == 1 or isinstance(error, ClusterDown):
                 raise
-            self._failures.append(str(error) if f"machine {name}" in str(error) else f"machine {name}: {error}")
+            self._failures.append(_naming_machine(str(error), name))
             return None
 
     def tell(self, text: str) -> None:
+        """Print a line for the operator; with `--json`, on standard error."""
         click.echo(safe_text(text), err=self.session.as_json)
 
     def prepare(self, details: MachineDetails | None, key: str) -> None:
@@ -77,17 +82,24 @@ class _Run:
         elif needs_inspection(details):
             is_inspecting = details.work is not None and details.record.state.value == "inspecting"
             replaces = next((each.replaces for each in self.wanted if each.name == name), "")
-            if started := details if is_inspecting else self.send(name, InspectMachine(name, replaces=replaces)):
+            started = details if is_inspecting else self.send(name, InspectMachine(name, replaces=replaces))
+            if started:
                 self._inspections.append(started)
 
     def plan(self) -> list[JoinPlan]:
-        """Raises RingsteadError unless every machine is ready."""
+        """Wait for the inspections, and return the controller's plan for each machine.
+
+        Raises RingsteadError unless every machine is ready.
+        """
         from ringstead.commands.cloud.machine.join_file import refuse_shared
 
         self._stop_if_failed("no disk was written")
-        self._failures += filter(None, map(failure_text, follow_all(self.session, self._inspections)))
+        for inspected in follow_all(self.session, self._inspections):
+            if failure := failure_text(inspected):
+                self._failures.append(failure)
         self._stop_if_failed("no disk was written")
-        plans = [plan for each in self.wanted if (plan := self.send(each.name, each))]
+        answers = [self.send(each.name, each) for each in self.wanted]
+        plans = [plan for plan in answers if plan]
         self._stop_if_failed("no disk was written")
         try:
             refuse_shared("address", ((plan.machine, plan.setup.address) for plan in plans))
@@ -96,12 +108,16 @@ class _Run:
         return plans
 
     def install(self, plans: Sequence[JoinPlan]) -> list[MachineDetails]:
-        """Prints a line for each machine. Raises RingsteadError if one has failed."""
+        """Start all planned joins, follow them unless `--no-wait` is given, and return the machines afterwards.
+
+        It prints a line for each machine. Raises RingsteadError if one has failed.
+        """
         answers = [
             self.send(plan.machine, JoinMachine(plan.machine, plan.setup, plan.key, wanted.erase_devices))
             for plan, wanted in zip(plans, self.wanted, strict=True)
         ]
-        started, ended = [each for each in answers if each], []
+        started = [each for each in answers if each]
+        ended = []
         reinstalled = {plan.machine for plan in plans if plan.setup.reinstalls}
         for each in follow_all(self.session, started) if self.session.wait else started:
             ended.append(each)
@@ -119,6 +135,7 @@ class _Run:
         return ended
 
     def _stop_if_failed(self, consequence: str) -> None:
+        """Raise RingsteadError if a machine has failed. With several, print each failure, and name the `consequence`."""
         if self._failures and len(self.wanted) == 1:
             raise RingsteadError(self._failures[0])
         for failure in self._failures:
@@ -127,7 +144,14 @@ class _Run:
             raise RingsteadError(f"{len(self._failures)} of {len(self.wanted)} machines failed; {consequence}")
 
 
+def _naming_machine(refusal: str, name: str) -> str:
+    """Put the machine's name before a refusal, unless its text has that already. Only the wording depends on this."""
+    subject = f"machine {name}"
+    return refusal if subject in refusal else f"{subject}: {refusal}"
+
+
 def _outcome(details: MachineDetails, is_reinstalled: bool) -> str:
+    """Say how a machine's join has ended, or that it still runs. The text continues `machine NAME`."""
     if details.work:
         return started_text(details)
     node = details.record.node
@@ -174,8 +198,10 @@ def join(
     if has_no_data and options["data_disks"]:
         raise UsageError("give either --data-disk or --no-data-disk")
     fields = given(**{option: None if value == () else value for option, value in options.items()})
-    fields |= {"data_disks": ()} if has_no_data else {}
-    run, keys_of = _Run(session, dry_run=dry_run), cache(partial(public_keys, session, project))
+    if has_no_data:
+        fields["data_disks"] = ()
+    run = _Run(session, dry_run=dry_run)
+    keys_of = cache(partial(public_keys, session, project))
     if file is not None and name is None and not fields:
         _prepare_file(run, file, keys_of)
     elif file is None and name is not None:
@@ -199,23 +225,32 @@ def join(
 
 
 def _with_zone(wanted: PlanJoin, node: str, option: str) -> PlanJoin:
-    """The controller checks the zone too, but only after the inspection. A bare number is taken, as by `node join`."""
+    """Check the zone of a join, and return the request with a bare number written as a zone, as `node join` takes it.
+
+    The controller checks the zone too, but only after the inspection. A machine that is the node `node`, or replaces one,
+    needs none. `option` names the zone in the message. Raises UsageError.
+    """
     if not (wanted.zone or wanted.replaces or node):
         raise UsageError(f"machine {wanted.name} needs {option}, such as z2")
     zone = wanted.zone.strip().lower()
     if zone and not re.fullmatch(r"(r[0-9]+z|z)?[0-9]+", zone):
         raise UsageError(f"machine {wanted.name}: {short(zone)!r} is not a zone; write z2, or r1z2 with a region")
-    return replace(wanted, zone="z" * zone.isdigit() + zone)
+    return replace(wanted, zone=f"z{zone}" if zone.isdigit() else zone)
 
 
 def _prepare_file(run: _Run, file: Path, keys_of: Callable[[tuple[str, ...]], tuple[str, ...]]) -> None:
+    """Add the machines of a file to the run: enrol the new ones, and approve or start inspecting each.
+
+    Machines that are nodes already are skipped. All entries are checked before the first machine is touched.
+    """
     from ringstead.commands.cloud.machine.join_file import read_entries
 
     entries = read_entries(file)
     known = {each.record.name: each for each in run.session.send(ListMachines(), typed=True)}
     steps: list[tuple[str, Request[MachineDetails], str]] = []
     for entry in entries:
-        name, details = entry.wanted.name, known.get(entry.wanted.name)
+        name = entry.wanted.name
+        details = known.get(name)
         if details and details.record.state.value in ("node", "joining"):
             run.tell(f"machine {name} is {'joining' if details.work else 'a node'} already, and is skipped")
             continue
@@ -223,7 +258,8 @@ def _prepare_file(run: _Run, file: Path, keys_of: Callable[[tuple[str, ...]], tu
         wanted = replace(wanted, ssh_keys=keys_of(wanted.ssh_keys))
         request = ShowMachine(name) if details else replace(entry.enrolment(), id=str(uuid.uuid4()))
         if run.dry_run and not (details and details.record.hardware.inventory):
-            run.tell(f"machine {name} has no plan yet: it would first be {'' if details else 'enrolled and '}inspected")
+            first = "inspected" if details else "enrolled and inspected"
+            run.tell(f"machine {name} has no plan yet: it would first be {first}")
             continue
         run.wanted.append(wanted)
         steps.append((name, request, entry.key))
@@ -232,9 +268,14 @@ def _prepare_file(run: _Run, file: Path, keys_of: Callable[[tuple[str, ...]], tu
 
 
 def _ask(plans: Sequence[JoinPlan], *, yes: bool, key_option: str) -> None:
+    """Ask the operator to confirm the plans, and the key of each installer that is not approved. Raises if they don't.
+
+    `yes` skips the question, but cannot confirm a key. `key_option` says in the message how to give one.
+    """
     count = sum(1 + len(plan.setup.data_disks) for plan in plans)
     question = f"Erase {count_text(count, 'disk')} and install {count_text(len(plans), 'machine')}?"
-    if not (unapproved := [plan for plan in plans if not plan.is_approved]):
+    unapproved = [plan for plan in plans if not plan.is_approved]
+    if not unapproved:
         confirm(question, yes=yes)
         return
     names = ", ".join(plan.machine for plan in unapproved)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import os
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from ipaddress import IPv4Interface
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final, TypedDict, TypeVar
 
 import click
 
@@ -28,6 +28,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _FOLDER: Final = click.Path(file_okay=False, path_type=Path, resolve_path=True)
+
+
+class _NodeState(TypedDict):
+    """What one node serves, as `netboot show --json` prints it. `dhcp` is its share of the range, or `proxy`."""
+
+    node: str
+    address: str
+    dhcp: str
+    problem: str
+    has_interface: bool
+    url: str
 
 
 @click.group(cls=Group)
@@ -72,9 +83,10 @@ def show(as_json: bool) -> None:
     if not as_json:
         _print(record, nodes)
         return
-    build, dhcp = record.installer, record.dhcp
-    installer = build and {"id": build.id, "version": build.manifest.version}
-    click.echo(json.dumps({"installer": installer, "netboot": dhcp and asdict(dhcp), "nodes": nodes}))
+    build = record.installer
+    installer = {"id": build.id, "version": build.manifest.version} if build else None
+    settings = asdict(record.dhcp) if record.dhcp else None
+    click.echo(json.dumps({"installer": installer, "netboot": settings, "nodes": nodes}))
 
 
 @click.command()
@@ -124,6 +136,7 @@ def image(
 
 @contextmanager
 def _file_errors() -> Iterator[None]:
+    """Turn an OSError in the block into a RingsteadError that names the file."""
     try:
         yield
     except OSError as error:
@@ -131,7 +144,10 @@ def _file_errors() -> Iterator[None]:
 
 
 def _with_store(work: Callable[[Node, ObjectStore], Awaitable[T]]) -> T:
-    """Root stays root around it, for the operator's files."""
+    """Open this node's object store, run `work` on it as the node's user, and return its result.
+
+    Root is root again before and after, for the operator's files.
+    """
     from ringstead.commands.access import open_store, run_command
     from ringstead.node.launch import as_owner
     from ringstead.node.location import node_file
@@ -147,8 +163,8 @@ def _with_store(work: Callable[[Node, ObjectStore], Awaitable[T]]) -> T:
         return run_command(run)
 
 
-def _survey(change: Callable[[Netboot], Netboot] | None = None) -> tuple[Netboot, list[dict[str, Any]]]:
-    """The record, after a change if there is one, and what each node does once it has followed it."""
+def _survey(change: Callable[[Netboot], Netboot] | None = None) -> tuple[Netboot, list[_NodeState]]:
+    """Read the boot service's record, or apply `change` to it. Return it, and each node's state once it has followed it."""
     import trio
 
     from ringstead.node.netboot.record import http_port
@@ -158,9 +174,13 @@ def _survey(change: Callable[[Netboot], Netboot] | None = None) -> tuple[Netboot
     from ringstead.node.registry import Registry
     from ringstead.processes.sockets import tcp_address
 
-    async def survey(node: Node, store: ObjectStore) -> tuple[Netboot, list[dict[str, Any]]]:
-        record = await (BootStore(store).change(change) if change else BootStore(store).read())
-        members, nodes = (await Registry(store).read()).members, {}
+    async def survey(node: Node, store: ObjectStore) -> tuple[Netboot, list[_NodeState]]:
+        if change:
+            record = await BootStore(store).change(change)
+        else:
+            record = await BootStore(store).read()
+        members = (await Registry(store).read()).members
+        nodes = {}
 
         async def ask(member: Member) -> None:
             try:
@@ -168,9 +188,14 @@ def _survey(change: Callable[[Netboot], Netboot] | None = None) -> tuple[Netboot
             except RingsteadError as error:
                 state = {"problem": refusal_text(str(error))}
             url = f"http://{tcp_address(member.place.address, http_port(member.place))}"
-            said = {name: state.get(name, "") for name in ("address", "dhcp", "problem")}
-            said |= {"has_interface": bool(state.get("has_interface")), "url": url if state.get("is_serving") else ""}
-            nodes[member] = {"node": member.name, **said}
+            nodes[member] = _NodeState(
+                node=member.name,
+                address=state.get("address", ""),
+                dhcp=state.get("dhcp", ""),
+                problem=state.get("problem", ""),
+                has_interface=bool(state.get("has_interface")),
+                url=url if state.get("is_serving") else "",
+            )
 
         async with trio.open_nursery() as nursery:
             for member in members:
@@ -180,10 +205,12 @@ def _survey(change: Callable[[Netboot], Netboot] | None = None) -> tuple[Netboot
     return _with_store(survey)
 
 
-def _print(record: Netboot, nodes: list[dict[str, Any]]) -> None:
+def _print(record: Netboot, nodes: list[_NodeState]) -> None:
+    """Print the settings of network boot and, if there is an installer, its version and a table of the nodes."""
     from ringstead.node.netboot.record import NO_INSTALLER
 
-    build, dhcp = record.installer, record.dhcp
+    build = record.installer
+    dhcp = record.dhcp
     if dhcp is None:
         click.echo("Network boot is off; `ringstead machine netboot on` turns it on.")
     else:
@@ -194,16 +221,19 @@ def _print(record: Netboot, nodes: list[dict[str, Any]]) -> None:
         return
     click.echo(f"The installer has Ringstead {safe_text(build.manifest.version)}.")
 
-    def state(node: Mapping[str, Any]) -> str:
-        if node["problem"] or dhcp is None or node["dhcp"]:
-            return str(node["problem"] or "ready")
+    def state(node: _NodeState) -> str:
+        if node["problem"]:
+            return node["problem"]
+        if dhcp is None or node["dhcp"]:
+            return "ready"
         return "spare; three other nodes lease the range" if node["has_interface"] else f"it has no {dhcp.interface}"
 
     rows = [(each["node"], each["url"], each["address"], each["dhcp"], state(each)) for each in nodes]
-    print_table(columns := ("node", "boot server", "boot address", "dhcp", "state"), rows, left=columns)
+    print_table(("node", "boot server", "boot address", "dhcp", "state"), rows, right=())
 
 
 def _build(folder: Path, package: Path | None) -> None:
+    """Build the installer and the node's system into a folder, and print each step. Raises RingsteadError."""
     from scheduler.images.demo.packages import BuildError
     from scheduler.metal.image.build import build
 
@@ -215,6 +245,7 @@ def _build(folder: Path, package: Path | None) -> None:
 
 
 def _save(folder: Path) -> None:
+    """Store the built files of a folder in the cluster as its installer, and print what the nodes then serve."""
     from ringstead.node.netboot.stored import BootStore
 
     try:
@@ -235,6 +266,7 @@ def _save(folder: Path) -> None:
 
 
 def _ip_option(address: str | None, gateway: str | None) -> str:
+    """Check `--address` and `--gateway`, and return the installer's kernel option for them; empty for DHCP."""
     from ringstead.node.netboot.dhcp import ipv4_address
 
     if address is None:
@@ -251,6 +283,7 @@ def _ip_option(address: str | None, gateway: str | None) -> str:
 
 
 def _write_usb(path: Path, ip_option: str) -> None:
+    """Write the cluster's stored ISO to a new file, with the cluster's servers and `ip_option` in its command line."""
     from ringstead.node.netboot.record import NO_INSTALLER
     from ringstead.node.netboot.scripts import cluster_options
     from ringstead.node.netboot.server import ISO, Patched
@@ -258,12 +291,15 @@ def _write_usb(path: Path, ip_option: str) -> None:
     from ringstead.node.registry import Registry
 
     async def write(node: Node, store: ObjectStore) -> None:
-        record, members = await BootStore(store).read(), (await Registry(store).read()).members
-        if (build := record.installer) is None:
+        record = await BootStore(store).read()
+        members = (await Registry(store).read()).members
+        build = record.installer
+        if build is None:
             raise RingsteadError(NO_INSTALLER)
         options = cluster_options(record, members, node.member, node.tls.authority.read_text())
         found = await BootStore(store).open(build.object_name(ISO))
-        stream = Patched(found.stream(0, found.info.size_bytes), 0, *build.manifest.iso_patch(f"{options} {ip_option}"))
+        offset, patch = build.manifest.iso_patch(f"{options} {ip_option}")
+        stream = Patched(found.stream(0, found.info.size_bytes), 0, offset, patch)
         while piece := await stream.read():
             file.write(piece)
 

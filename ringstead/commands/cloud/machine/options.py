@@ -51,22 +51,29 @@ machine_options = combined(
 
 
 def machine_fields(name: str, options: dict[str, Any]) -> dict[str, Any]:
-    """`machine_options` as fields of `AddMachine` or `SetMachine`, with the password read. Raises UsageError."""
+    """Turn `machine_options` into fields of `AddMachine` or `SetMachine`, reading the BMC's password if needed.
+
+    Raises UsageError.
+    """
     from scheduler.bmc.login import BmcAddress
 
-    pins = tuple(filter(None, [options["fingerprint"]]))
+    pins = (options["fingerprint"],) if options["fingerprint"] else ()
     verify = verify_setting(pins, options["ca_file"], options["insecure"], options.get("system_ca", False))
     login = given(bmc=options["bmc"], user=options["bmc_user"], verify=verify)
     if "bmc" in login:
-        BmcAddress.parse(login["bmc"])
+        BmcAddress.parse(login["bmc"])  # refuses a wrong URL before the password is asked for
     if login or options["bmc_password"] or options["bmc_password_file"]:
-        what, file = f"password of the BMC of {name}", options["bmc_password_file"]
+        what = f"password of the BMC of {name}"
+        file = options["bmc_password_file"]
         login["password"] = read_password(what, file, BMC_PASSWORD_VARIABLE, "--bmc-password-file")
     return login | given(macs=options["macs"] or None, boot_from=options["boot_from"], node=options["node"])
 
 
 def parse_key(text: str) -> str:
-    """An installer's key as people copy it from a screen: in either case, with dashes, spaces or neither. UsageError."""
+    """Check an installer's key, and return it in lower case with dashes. Raises UsageError.
+
+    People copy it from a screen, so it may be in either case, with dashes, spaces or neither.
+    """
     digits = re.sub(r"[-\s]", "", text.lower())
     if not re.fullmatch("[0-9a-f]{20}", digits):
         raise UsageError(f"{short(text)!r} is no installer's key; that has 20 digits, like 1f0c-9a7e-44b1-0d2e-c3f8")
@@ -74,23 +81,28 @@ def parse_key(text: str) -> str:
 
 
 def public_keys(session: Session, project: str, written: Sequence[str]) -> tuple[str, ...]:
-    """The lines of key pairs, files or keys, as `--ssh-key` names them. Raises UsageError."""
+    """Return the public keys that `--ssh-key` names, a line for each: from key pairs, files or as written. UsageError."""
     from scheduler.first_boot import keys
 
     fields = take_first_boot_fields(session, project, {"ssh_keys": written, "user_data": None, "hostname": None})
     texts = [session.send(ShowKeyPair(name, project))["keypair"]["public_key"] for name in fields["key_pairs"]]
-    return tuple(dict.fromkeys(key.line for text in (*texts, *fields["public_keys"]) for key in keys.public_keys(text)))
+    texts += fields["public_keys"]
+    lines = [key.line for text in texts for key in keys.public_keys(text)]
+    return tuple(dict.fromkeys(lines))
 
 
 @contextmanager
 def for_people(session: Session) -> Iterator[None]:
-    """With `--json`, what is printed here goes to standard error."""
+    """Send what the block prints to standard error if the command has `--json`, so that its output stays JSON."""
     with redirect_stdout(sys.stderr if session.as_json else sys.stdout):
         yield
 
 
 def confirm(question: str, *, yes: bool, remedy: str = "--yes approves the plan") -> None:
-    """Raises RingsteadError unless the operator agrees. Without a terminal, only `yes` does."""
+    """Ask a question before disks are written, and raise RingsteadError unless the operator agrees.
+
+    Without a terminal, only `yes` agrees, and the error names the `remedy`.
+    """
     if yes:
         return
     if not sys.stdin.isatty():

@@ -17,7 +17,7 @@ _CHANGES: Final = ("on", "off", "cycle", "shutdown")
 
 class _PowerCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Takes `power on NAME` as `power NAME on`."""
+        """Parse the arguments, taking `power on NAME` as `power NAME on`."""
         if len(args) > 1 and args[0] in _CHANGES and args[1] not in _CHANGES and not args[1].startswith("-"):
             args = [args[1], args[0], *args[2:]]
         return super().parse_args(ctx, args)
@@ -50,15 +50,26 @@ def boot_device(session: Session, name: str, boot_device: str | None, persistent
     if boot_device:
         session.send(SetBootDevice(name, boot_device, persistent))
         if persistent:  # some BMCs have only an override for the next boot
-            persistent = list(session.send(ShowBootDevice(name))["answer"]) != [boot_device, False]
+            persistent = _read_boot_device(session, name) != (boot_device, False)
             if not persistent:
                 click.echo("ringstead: its BMC takes no lasting override; set the boot order in the firmware", err=True)
     elif persistent:
         raise UsageError("--persistent needs a device: pxe, disk, cdrom or bios")
     else:
-        boot_device, persistent = session.send(ShowBootDevice(name))["answer"]
-    text = f"from {boot_device}{'' if persistent else ' the next time'}" if boot_device else "in its firmware's order"
+        boot_device, persistent = _read_boot_device(session, name)
+    if not boot_device:
+        text = "in its firmware's order"
+    elif persistent:
+        text = f"from {boot_device}"
+    else:
+        text = f"from {boot_device} the next time"
     session.say({"device": boot_device, "is_persistent": persistent}, f"machine {name} boots {text}")
+
+
+def _read_boot_device(session: Session, name: str) -> tuple[str, bool]:
+    """Return the boot device that a machine's BMC shows, or empty for none, and whether it is persistent."""
+    device, is_persistent = session.send(ShowBootDevice(name))["answer"]
+    return str(device), bool(is_persistent)
 
 
 @click.command()
@@ -66,7 +77,8 @@ def boot_device(session: Session, name: str, boot_device: str | None, persistent
 @pass_session
 def abort(session: Session, name: str) -> None:
     """Stop a machine's task. What it has written stays written."""
-    (details,) = follow_all(session, [session.send(AbortMachine(name), typed=True)])
+    aborting = session.send(AbortMachine(name), typed=True)
+    (details,) = follow_all(session, [aborting])
     if details.work:
         raise RingsteadError(failure_text(details))
     say(session, details, f"has no task any more; its state is: {details.record.state.value}")
