@@ -335,9 +335,11 @@ async def _await_call(trial: _Trial) -> Outcome:
         found = await find_installer(trial.work.job)
     except WrongStateForThis as error:
         raise _StepFailed(str(error)) from None
+    data = CheckData.of(found.data)
+    if data.is_outdated:
+        raise _StepFailed(found.reason)
     if found.event is not Event.OK:
         return found
-    data = CheckData.of(found.data)
     return trial.passed(f"key {data.key}", data, *found.changes)
 
 

@@ -67,7 +67,7 @@ def _after_failure(task: TaskRecord, data: MachineData, machine: MachineRecord |
 
     A machine in use keeps its state if the task has written nothing.
     """
-    is_restored = task.data.held is not None or task.data.was_held or marks.OUTDATED in task.error
+    is_restored = task.data.held is not None or task.data.was_held or data.is_outdated
     state = MachineState(data.fails_as)
     fault = "it was aborted" if task.error == "cancelled" else task.error
     if data.earlier.state in _IN_USE and machine and machine.written_by != data.nonce:

@@ -15,27 +15,30 @@ Rejected: a mark on the machine's disk. Only the installer could read it, after 
 
 from __future__ import annotations
 
-from typing import Final
-
 from scheduler.tasks.machine_site import MachineServices
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.transactions.operations import WrongStateForThis
 
-OUTDATED: Final = (
-    "the controller's database is older than the machine's last work, so nothing more was done; "
-    "look at the machine before you repeat the command"
-)
+
+class Outdated(WrongStateForThis):
+    """The machine's mark belongs to work that this database does not know: it was restored."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the controller's database is older than the machine's last work, so nothing more was done; "
+            "look at the machine before you repeat the command"
+        )
 
 
 async def claim(site: MachineServices, machine_id: str, data: MachineData, key: str = "") -> None:
     """Move the machine's mark on, so that this task may switch the power or, with `key`, give orders to that installer.
 
-    A mark that is there already stays. Raises WrongStateForThis if the mark belongs to other work, and SiteUnavailable.
+    A mark that is there already stays. Raises Outdated if the mark belongs to other work, and SiteUnavailable.
     """
     old = data.nonce if key else data.earlier_mark
     new = f"{data.nonce}/{key}" if key else data.nonce
     if await site.swap_mark(machine_id, old, new) != new:
-        raise WrongStateForThis(OUTDATED)
+        raise Outdated
 
 
 async def close(site: MachineServices, machine_id: str, data: MachineData) -> None:

@@ -22,6 +22,7 @@ from scheduler.metal import installers
 from scheduler.metal.installers import Fleet
 from scheduler.metal.machines import change_machine, login_of
 from scheduler.metal.power import site_of
+from scheduler.metal.tasks import marks
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
 from scheduler.records.secrets import PoolSecrets
@@ -145,7 +146,7 @@ class Silence:
 def action(act: Callable[[MachineStage], Awaitable[Outcome]]) -> Action:
     """Turn a function of a `MachineStage` into a task's action, which reads the machine's records first.
 
-    The stage is tried again if the BMC or the store fails.
+    The stage is tried again if the BMC or the store fails. If the task is from a restored database, its data says so.
     """
 
     @wraps(act)
@@ -160,5 +161,7 @@ def action(act: Callable[[MachineStage], Awaitable[Outcome]]) -> Action:
             return await act(stage)
         except (BmcError, SiteUnavailable) as error:
             return Outcome(Event.AGAIN, str(error))
+        except marks.Outdated as error:
+            return Outcome(Event.IMPOSSIBLE, str(error), MachineData(is_outdated=True))
 
     return perform

@@ -28,6 +28,8 @@ class MachineData(TaskData):
     """Tells the task from all others, also from one that gets its number after a restore."""
     earlier_mark: str = ""
     """The machine's mark when the task was submitted; see `scheduler.metal.tasks.marks`."""
+    is_outdated: bool = False
+    """It has failed because the machine's mark belongs to other work: the task is from a restored database."""
     key: str = ""
     """The installer that it works with, once that is known."""
     earlier_calls: Mapping[str, int] = field(default_factory=dict)
