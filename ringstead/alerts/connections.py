@@ -21,7 +21,10 @@ async def in_own_thread(work: Callable[[], T]) -> T:
 
 
 def met_plain_text(error: BaseException) -> bool:
-    """Return whether a TLS handshake failed because the other side speaks no TLS."""
+    """Return whether a TLS handshake failed because the other side speaks no TLS.
+
+    It reads the error's text, because libraries wrap OpenSSL's error and pass on only that.
+    """
     return any(reason in str(error) for reason in _NOT_TLS)
 
 

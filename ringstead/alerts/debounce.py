@@ -22,13 +22,14 @@ from typing import Final
 from proxy.monitoring.health.forecast import DAY_S, HOUR_S
 from ringstead.alerts.ledger import Alert, Ledger
 from ringstead.alerts.settings import AlertSettings
+from ringstead_common.waiting import backoff_s
 
 OF_A_KIND_MAX: Final = 100
 """Unfinished alerts. Further ones wait, so that a thousand failed backups can't crowd out a dead disk."""
 QUIET_S_MAX: Final = 4 * HOUR_S
 DECAY: Final = 0.25
 """How fast a timer runs back. A condition that is present for more than a fifth of the time opens an alert."""
-_DOUBLINGS_MAX: Final = 20
+
 _FIGURE: Final = re.compile(r"(?<![\w.-])\d[\d.,]*")
 
 
@@ -70,20 +71,27 @@ class Debouncer:
     def raised(
         self, ledger: Ledger, seen: Observation, settings: AlertSettings, elapsed_s: float, now_s: float
     ) -> list[Alert]:
-        destinations, delay_s = settings.destinations, settings.delay_s
+        """Advance the timers of the conditions by `elapsed_s`, and return the alerts that open or are updated now."""
+        destinations = settings.destinations
+        delay_s = settings.delay_s
         history: dict[str, list[Alert]] = defaultdict(list)
         for alert in ledger.alerts.values():
             history[alert.key].append(alert)
         counts = Counter(_kind(one.key) for one in ledger.alerts.values() if not one.is_finished(destinations))
-        before, changed = self._progress, []
-        self._progress = {key: left for key, was in before.items() if (left := was - DECAY * elapsed_s / delay_s) > 0}
+        before = self._progress
+        decay = DECAY * elapsed_s / delay_s
+        self._progress = {key: progress - decay for key, progress in before.items() if progress > decay}
+        changed = []
         for one in seen.conditions:
             current = next((alert for alert in history[one.key] if alert.is_open), None)
-            if (hold_s := _hold_s(one, current, delay_s)) is None:
+            hold_s = _hold_s(one, current, delay_s)
+            if hold_s is None:
                 continue
-            if hold_s and (progress := before.get(one.key, 0) + elapsed_s / hold_s) <= 1:
-                self._progress[one.key] = progress
-                continue
+            if hold_s:
+                progress = before.get(one.key, 0) + elapsed_s / hold_s
+                if progress <= 1:
+                    self._progress[one.key] = progress
+                    continue
             self._progress.pop(one.key, None)
             if current is not None:
                 revision = current.revision + 1
@@ -97,6 +105,7 @@ class Debouncer:
     def ended(
         self, ledger: Ledger, seen: Observation, settings: AlertSettings, elapsed_s: float, now_s: float
     ) -> list[Alert]:
+        """Advance the quiet times of open alerts whose conditions are gone, and return those that end now."""
         present = {one.key for one in seen.conditions}
         gone = [one for one in ledger.alerts.values() if one.is_open and one.key not in present and seen.knows(one.key)]
         self._quiet_s = {one.id: self._quiet_s.get(one.id, 0) + elapsed_s for one in gone}
@@ -105,23 +114,26 @@ class Debouncer:
         return [
             replace(one, ended_s=now_s, revision=one.revision + 1, confirmed={**owed, **one.confirmed})
             for one in gone
-            if self._quiet_s[one.id] > min(QUIET_S_MAX, _doubled(settings.delay_s, returns[one.key]))
+            if self._quiet_s[one.id] > backoff_s(returns[one.key] + 1, settings.delay_s, QUIET_S_MAX)
         ]
 
 
 def _hold_s(condition: Condition, current: Alert | None, delay_s: float) -> float | None:
-    """None if the condition is no news. Figures change all the time, and other words mean that more or less is affected."""
+    """Return how long a condition must last before it opens an alert or updates `current`; None if it is no news.
+
+    Figures change all the time, and are no news. Other words mean that more or less is affected.
+    """
     if current is None or condition.level > current.level:
         return condition.hold_s
-    is_alike = _FIGURE.sub("", condition.text) == _FIGURE.sub("", current.text)
-    if condition.level == current.level and (condition.text == current.text if condition.names_its_time else is_alike):
+    if condition.names_its_time:
+        is_alike = condition.text == current.text
+    else:
+        is_alike = _FIGURE.sub("", condition.text) == _FIGURE.sub("", current.text)
+    if condition.level == current.level and is_alike:
         return None
-    return max(condition.hold_s, min(DAY_S, _doubled(delay_s, current.revision)))
-
-
-def _doubled(duration_s: float, count: int) -> float:
-    return duration_s * (1 << min(count, _DOUBLINGS_MAX))
+    return max(condition.hold_s, backoff_s(current.revision + 1, delay_s, DAY_S))
 
 
 def _kind(key: str) -> str:
+    """Return the kind in a condition's key, which is `kind:subject`."""
     return key.partition(":")[0]

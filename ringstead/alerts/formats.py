@@ -76,6 +76,7 @@ def recognized(url: str) -> str:
 
 
 def _own(message: Message) -> Request:
+    """Render a message in our own JSON format."""
     return Request(json.dumps(message.as_json()).encode())
 
 
@@ -88,7 +89,7 @@ def _mattermost(message: Message) -> Request:
 
 
 def _discord(message: Message) -> Request:
-    """Without `wait`, Discord answers before it has saved the message, and reports no failure."""
+    """Render a message for Discord. Without `wait` it would answer before it has saved it, and report no failure."""
     text = _chat_text(message, _without_tags, "**")
     request = _json({"content": text, "allowed_mentions": {"parse": []}, "flags": _SUPPRESS_EMBEDS})
     return replace(request, query={"wait": "true"})
@@ -139,7 +140,10 @@ def _alertmanager(message: Message) -> Request:
 
 
 def _alertmanager_alert(alert: Alert, cluster_name: str) -> dict[str, Any]:
-    """An open alert has no times, so that a wrong clock here neither ends it nor makes it invalid."""
+    """Return one alert as Alertmanager takes it.
+
+    An open alert has no times, so that a wrong clock here neither ends it nor makes it invalid.
+    """
     fields = alert_json(alert)
     labels = {name: fields[name] for name in ("id", "subject", "severity") if fields[name]}
     posted: dict[str, Any] = {
@@ -153,6 +157,7 @@ def _alertmanager_alert(alert: Alert, cluster_name: str) -> dict[str, Any]:
 
 
 def _chat_text(message: Message, escape: Callable[[str], str], bold: str) -> str:
+    """Return the message as text for a chat: escaped by `escape`, with each headline between two `bold` marks."""
     paragraphs = []
     for headline, *details in message.paragraphs:
         title = escape(f"[{message.cluster_name}] {headline}".strip())

@@ -91,7 +91,7 @@ class Ledger:
         return replace(cls(**plain), alerts={name: Alert(**one) for name, one in plain["alerts"].items()})
 
     def with_alerts(self, alerts: Iterable[Alert]) -> Ledger:
-        """These are added, or replace those with their ids."""
+        """Return the ledger with these alerts added. They replace those with the same ids."""
         return replace(self, alerts={**self.alerts, **{alert.id: alert for alert in alerts}})
 
     def merged(self, own: Ledger) -> Ledger:
@@ -127,10 +127,15 @@ class Ledger:
 
 
 def _stage(alert: Alert) -> tuple[bool, int, int]:
+    """Return a key that orders the versions of one alert: by whether it has ended, then by revision and level."""
     return not alert.is_open, alert.revision, alert.level
 
 
 def _merged(shared: Alert, own: Alert) -> Alert:
+    """Return the newer of two versions of an alert, with the confirmations of both.
+
+    A confirmation of the older version does not count for the newer one.
+    """
     older, newer = sorted((shared, own), key=_stage)
     revision = newer.revision
     if own.is_open and not shared.is_open:

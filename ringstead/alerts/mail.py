@@ -20,7 +20,7 @@ from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
 from functools import partial
 from typing import Any, Final
-from urllib.parse import unquote, urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 
 import trio
 
@@ -70,7 +70,7 @@ async def send(endpoint: Endpoint, destination: Destination, message: Message) -
     """Send the message to the destination's recipient."""
     url = urlsplit(endpoint.url)
     host = str(url.hostname)
-    port = url.port or (465 if url.scheme == "smtps" else 587 if url.username else 25)
+    port = url.port or _default_port(url)
     mail = _mail(destination, message)
     try:
         with trio.fail_after(TIMEOUT_S):
@@ -90,17 +90,29 @@ async def send(endpoint: Endpoint, destination: Destination, message: Message) -
         return _failure(error, endpoint, destination)
 
 
+def _default_port(url: SplitResult) -> int:
+    """Return the usual port: that for implicit TLS, for submission with a login, or else for plain SMTP."""
+    if url.scheme == "smtps":
+        return 465
+    return 587 if url.username else 25
+
+
 def _mail(destination: Destination, message: Message) -> EmailMessage:
-    mail, sender = EmailMessage(), destination.target.from_address
-    mail["From"], mail["To"] = sender, destination.recipient
+    """Return the message as a mail of plain text to the destination's recipient."""
+    sender = destination.target.from_address
+    mail = EmailMessage()
+    mail["From"] = sender
+    mail["To"] = destination.recipient
     mail["Subject"] = message.subject.replace("=?", "= ?")  # the library would decode an encoded word, newlines too
-    mail["Date"], mail["Message-ID"] = formatdate(), make_msgid(domain=sender.rpartition("@")[2])
+    mail["Date"] = formatdate()
+    mail["Message-ID"] = make_msgid(domain=sender.rpartition("@")[2])
     mail["Auto-Submitted"] = "auto-generated"
     mail.set_content(message.body, cte="quoted-printable")
     return mail
 
 
 async def _waits_for_tls(stream: trio.SocketStream, host: str, port: int) -> bool:
+    """Return whether the port expects a TLS handshake: it sends no greeting in time, and a second connection gets one."""
     with trio.move_on_after(LATE_GREETING_S), suppress(OSError):
         if await stream.socket.recv(1, socket.MSG_PEEK):
             return False
@@ -108,7 +120,10 @@ async def _waits_for_tls(stream: trio.SocketStream, host: str, port: int) -> boo
 
 
 def _converse(connection: socket.socket, endpoint: Endpoint, destination: Destination, mail: EmailMessage) -> Outcome:
-    """Raises OSError, of which smtplib's errors are subclasses, and ValueError."""
+    """Run the SMTP session on an open connection: TLS, login and the mail. It blocks.
+
+    Raises OSError, of which smtplib's errors are subclasses, and ValueError.
+    """
     url, target = urlsplit(endpoint.url), destination.target
     host = str(url.hostname)
     connection.settimeout(REPLY_S_MAX)
@@ -133,6 +148,7 @@ def _converse(connection: socket.socket, endpoint: Endpoint, destination: Destin
 
 
 def _failure(error: Exception, endpoint: Endpoint, destination: Destination) -> Outcome:
+    """Return the outcome for an error of the session, in words without secrets, and with advice for common mistakes."""
     if isinstance(error, smtplib.SMTPRecipientsRefused):
         code, text = error.recipients[destination.recipient]
         error = smtplib.SMTPResponseException(code, text)

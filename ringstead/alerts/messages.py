@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from ringstead.alerts.ledger import Alert
+from ringstead_common.control_characters import replace_unprintable
 
 SEVERITIES: Final = ("info", "warning", "error", "critical")
 """By level."""
@@ -22,7 +23,7 @@ _BREAK: Final = "\N{ZERO WIDTH SPACE}"
 
 @dataclass(frozen=True)
 class Message:
-    """Without alerts it is a test."""
+    """One mail or request to a webhook, about some alerts. Without alerts it is a test."""
 
     cluster_name: str
     node: str
@@ -33,9 +34,10 @@ class Message:
     @property
     def subject(self) -> str:
         """The first alert, and how many follow."""
-        if not (latest := self.latest):
+        latest = self.latest
+        if not latest:
             return f"[{self.cluster_name}] {TEST}"
-        more = f" (and {len(latest) - 1} more)" * (len(latest) > 1)
+        more = f" (and {len(latest) - 1} more)" if len(latest) > 1 else ""
         return f"[{self.cluster_name}] {one_line(_headline(latest[0]), _SUBJECT_CHARS_MAX)}{more}"
 
     @property
@@ -53,7 +55,7 @@ class Message:
         return "\n\n".join([*map("\n".join, self.paragraphs), self.footer])
 
     def as_json(self) -> dict[str, Any]:
-        """Chat servers show `text`, and programs read the rest."""
+        """Return the body in our own format. Chat servers show `text`, and programs read the rest."""
         return {
             "text": escaped(f"[{self.cluster_name}] {self.body}"),
             "cluster": self.cluster_name,
@@ -63,7 +65,7 @@ class Message:
 
     @property
     def latest(self) -> list[Alert]:
-        """People get one paragraph for an alert whose beginning and end arrive together."""
+        """The last version of each alert. So people get one paragraph if its beginning and end arrive together."""
         return list({alert.id: alert for alert in self.alerts}.values())
 
 
@@ -86,7 +88,7 @@ def alert_json(alert: Alert) -> dict[str, Any]:
 def one_line(text: str, chars_max: int = 500) -> str:
     """The text as one printable line of bounded length."""
     cut = text if len(text) <= chars_max else text[: chars_max - 3] + "..."
-    return "".join(char if char.isprintable() else " " for char in cut)
+    return replace_unprintable(cut, " ")
 
 
 def unlinked(text: str) -> str:
@@ -109,6 +111,10 @@ def _headline(alert: Alert) -> str:
 
 
 def _lines(alert: Alert) -> list[str]:
-    remedy = [f"What to do: {alert.remedy}"] * bool(alert.is_open and alert.remedy)
+    """Return the lines about one alert: its headline, the remedy while it is open, and its id and times."""
+    lines = [_headline(alert)]
+    if alert.is_open and alert.remedy:
+        lines.append(f"What to do: {alert.remedy}")
     until = "" if alert.ended_s is None else f", ended {time_text(alert.ended_s)}"
-    return [_headline(alert), *remedy, f"Alert {alert.id}, opened {time_text(alert.started_s)}{until}"]
+    lines.append(f"Alert {alert.id}, opened {time_text(alert.started_s)}{until}")
+    return lines

@@ -48,7 +48,7 @@ def unpack(data: bytes) -> Any:
 
 @contextmanager
 def in_time() -> Iterator[None]:
-    """Raises Unavailable if the store takes too long: a hanging disk must not hold up its own alert."""
+    """Limit a block to TIMEOUT_S, and raise Unavailable after that: a hanging disk must not hold up its own alert."""
     with trio.move_on_after(TIMEOUT_S) as scope:
         yield
     if scope.cancelled_caught:

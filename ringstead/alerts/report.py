@@ -50,7 +50,10 @@ class AlertReport:
 
     @property
     def findings(self) -> list[Finding]:
-        """Their level does not change the exit code of `status`: the data is as safe as before."""
+        """What `status` says is wrong with the delivery of alerts and heartbeats.
+
+        Their level does not change its exit code: the data is as safe as before.
+        """
         remedy = "repair the receiver, or run `ringstead notify alerts add --replace`"
         said = [(f"alerts can't be delivered to {name}: {why}", remedy) for name, why in self.problems.items()]
         if not self.watched and (self.targets or self.heartbeats):

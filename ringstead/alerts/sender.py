@@ -113,7 +113,10 @@ class Surroundings(Protocol):
 
 
 class AlertSender:
-    """`name` is unique to this start of the process, so one that keeps crashing does not remain the sender."""
+    """One node's rounds: it watches the cluster while it has the claim, and delivers the alerts that are owed.
+
+    `name` is unique to this start of the process, so one that keeps crashing does not remain the sender.
+    """
 
     def __init__(self, name: str, known: Known, records: Records, surroundings: Surroundings) -> None:
         self.known = known
@@ -166,12 +169,13 @@ class AlertSender:
             on_sending()
 
     def _adopt(self, shared: Ledger) -> None:
+        """Take this as the shared ledger, and note the time if it shows a renewed claim."""
         if _renewal(shared) != _renewal(self.known.shared):
             self._heard_s = trio.current_time()
         self.known = replace(self.known, shared=shared)
 
     async def _claim(self) -> bool:
-        """Whether this node is a sender in this round."""
+        """Renew the claim, or take over one that has run out. Return whether this node is a sender in this round."""
         seen, settings, now_s = self.known.shared, self.known.settings, self._surroundings.now_s()
         self._is_alone = False
         takeover_s = max(TAKEOVER_S_MIN, TAKEOVER_ROUNDS * settings.round_s)
@@ -194,23 +198,30 @@ class AlertSender:
         return self.known.shared.sender == self._name
 
     async def _observe(self) -> None:
-        if self._skips_round:
-            self._skips_round, self._observed_s = False, self._observed_s + self.known.settings.round_s
-            return
+        """Look at the cluster, unless this round is skipped, and note the alerts that open, change or end."""
         settings = self.known.settings
-        seen, now_s = await self._surroundings.observe(settings), self._surroundings.now_s()
+        if self._skips_round:
+            self._skips_round = False
+            self._observed_s += settings.round_s
+            return
+        seen = await self._surroundings.observe(settings)
+        now_s = self._surroundings.now_s()
         self._outage = seen.outage
-        elapsed_s, self._observed_s = trio.current_time() - self._observed_s, trio.current_time()
+        elapsed_s = trio.current_time() - self._observed_s
+        self._observed_s = trio.current_time()
         if elapsed_s > TIMERS_KEPT_S:
-            self._debouncer, elapsed_s = Debouncer(), 0.0
-        facts = self.known.ledger, seen, settings, min(max(0, elapsed_s), 2 * settings.round_s), now_s
-        changed = self._debouncer.ended(*facts)
+            self._debouncer = Debouncer()
+            elapsed_s = 0.0
+        elapsed_s = min(max(0, elapsed_s), 2 * settings.round_s)
+        ledger = self.known.ledger
+        changed = self._debouncer.ended(ledger, seen, settings, elapsed_s, now_s)
         if now_s >= settings.muted_until_s:
-            changed += self._debouncer.raised(*facts)
+            changed += self._debouncer.raised(ledger, seen, settings, elapsed_s, now_s)
         self.known = replace(self.known, own=self.known.own.with_alerts(changed))
         self._skips_round = self._debouncer.is_idle and not seen.conditions
 
     async def _record(self) -> None:
+        """Merge this node's changes into the stored ledger if possible, and save what it knows on this machine."""
         async with self._ledger_lock:
             own = self.known.own
             if own.alerts or own.problems:
@@ -225,6 +236,7 @@ class AlertSender:
             await self._record()
 
     async def _deliver(self, destination: Destination, is_sender: bool) -> None:
+        """Send a destination what it is owed, unless a delivery to it runs or is paused, and record the result."""
         if destination in self._busy:
             return
         retries = self._retries.setdefault(destination, Retries())
@@ -304,6 +316,7 @@ class AlertSender:
         return self.known.settings.targets.get(destination.target.name) == destination.target
 
     def _confirm(self, destination: Destination, sent: Sequence[Alert]) -> None:
+        """Note in this node's changes that the destination has taken these alerts."""
         present = self.known.ledger.alerts
         confirmed = [present[one.id].confirmed_by(destination.name, one) for one in sent if one.id in present]
         changed = [alert for alert in confirmed if alert != present[alert.id]]
@@ -316,7 +329,7 @@ class AlertSender:
 
 
 def _told(alerts: Sequence[Alert], destination: str) -> list[Alert]:
-    """An alert that ended before it could be delivered is told twice: its beginning, then its end."""
+    """Return the alerts to send. One that ended before it could be delivered is told twice: its beginning, then its end."""
     told = []
     for alert in alerts:
         if not alert.is_open and not alert.confirmed[destination]:
@@ -326,4 +339,5 @@ def _told(alerts: Sequence[Alert], destination: str) -> list[Alert]:
 
 
 def _renewal(ledger: Ledger) -> tuple[str, float]:
+    """Return what changes each time that the sender's claim is renewed."""
     return ledger.sender, ledger.heartbeat_s

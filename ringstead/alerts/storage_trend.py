@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
-from proxy.monitoring.health.forecast import DAY_S, HOUR_S, WINDOW_S, Sample, forecast, rough_duration
+from proxy.monitoring.health.forecast import DAY_S, HOUR_S, WINDOW_S, Sample, forecast
 from proxy.monitoring.health.verdict import Level
 from proxy.store.listings.row_table import RowTable
 from proxy.store.model import ListQuery, StoreError
 from proxy.store.store import ObjectStore
 from ringstead.alerts.records import in_time
 from ringstead.processes.findings import Finding
+from ringstead_common.duration_text import forecast_duration
 
 if TYPE_CHECKING:  # clusters without pools never load the scheduler
     from scheduler.lifecycle.health.report import StorageSpace
@@ -54,6 +55,7 @@ class StorageTrend:
         return self._findings if storages else []
 
     async def _samples(self) -> dict[str, list[Sample]]:
+        """Read the stored samples of the last week, by the storage's id. Raises StoreError."""
         samples: dict[str, list[Sample]] = defaultdict(list)
         marker, more = b"", True
         while more:
@@ -67,10 +69,11 @@ class StorageTrend:
 
 
 def _finding(storage: StorageSpace, samples: Sequence[Sample], now_s: float) -> Finding | None:
+    """Return the finding for a storage that will be full within SOON_S, or else None."""
     found = forecast(samples, max(0, storage.free_bytes), now_s)
     if found is None or found.full_in_s is None or found.full_in_s >= SOON_S:
         return None
-    when = f"will be full in about {rough_duration(found.full_in_s)}" if found.full_in_s else "has filled up"
+    when = f"will be full in about {forecast_duration(found.full_in_s)}" if found.full_in_s else "has filled up"
     remedy = "enlarge it, move servers and volumes away, or delete snapshots"
     return Finding(
         Level.ATTENTION, f"VM storage {storage.name} {when}", remedy, kind=STORAGE_FILLING, subject=storage.id
