@@ -38,6 +38,7 @@ from ringstead.rings.spread import sources_of
 from ringstead.settings.cluster_key import load_wire_key, write_private
 from ringstead.settings.config import COMMAND_WRITER_FIRST, COMMAND_WRITER_LAST
 from ringstead.settings.wire_tls import client_context
+from ringstead_common.trio_waiting import polls
 from storage_node.cluster_time import MajorityClock
 
 RETRY_S: Final = 1.0
@@ -46,22 +47,23 @@ RETRY_S: Final = 1.0
 async def store_addresses(
     node: Node, changes: Mapping[str, str], wait_s: float, say: Callable[[str], None]
 ) -> list[Member]:
-    """Store the addresses and put their ring in force here; -> the members concerned. Raises RingsteadError.
+    """Store the addresses and put their ring in force here, and return the members concerned. Raises RingsteadError.
 
     `node` has its new address already. What is waited for goes to `say`.
     """
-    deadline_s, said = trio.current_time() + wait_s, ""
-    while True:
+    deadline_s = trio.current_time() + wait_s
+    reason = said = ""
+    async for _ in polls(wait_s, RETRY_S):
         try:
             with one_failure():
                 return await _attempt(node, changes)
         except (ClusterDown, TooManyMoves) as error:
             reason = str(error)
-        if trio.current_time() >= deadline_s:
-            raise ClusterDown(f"{reason}; the change is not finished, run this command again")
-        if reason != said:
-            say(said := reason)
-        await trio.sleep(RETRY_S)
+        will_retry = trio.current_time() < deadline_s
+        if will_retry and reason != said:
+            say(reason)
+            said = reason
+    raise ClusterDown(f"{reason}; the change is not finished, run this command again")
 
 
 async def _attempt(node: Node, changes: Mapping[str, str]) -> list[Member]:

@@ -170,7 +170,8 @@ class Agent:
             record = await self._registry.read_confirmed()  # the ring of a failed write must not count
             put_in_force(record, self._node.directory.ring_file)
             await self._next_step(record)
-        before, self._record = self._record, record
+        before = self._record
+        self._record = record
         self._has_record.set()
         if before is not None and before.members != record.members:
             await self._follow_hosts()

@@ -119,7 +119,7 @@ class Survey:
         )
 
     def disk_state(self, disk: Disk, placed: Set[int]) -> str:
-        """In a word or two. `placed` are the `holders` of the rings."""
+        """Return a disk's state in a word or two, such as `in use`. `placed` are the `holders` of the rings."""
         figures = self.devices.get(disk.id)
         if figures is None:
             return "down" if disk.id in self.devices else "new"
@@ -127,13 +127,15 @@ class Survey:
             return "fenced"
         if disk.draining:
             return "draining" if disk.id in placed or figures.object_count or figures.row_count else "drained"
-        return "full" if figures.full else "filling" if figures.filling else "in use"
+        if figures.full:
+            return "full"
+        return "filling" if figures.filling else "in use"
 
     def host_state(self, member: Member) -> str:
-        """Its hypervisor, or `down`; empty for a node that is no host."""
+        """Return a host's hypervisor, or `down`; empty for a node that is no host."""
         report = self.reports.get(member.number)
         if report is None:
-            return "down" * (member.number in self.hosts)
+            return "down" if member.number in self.hosts else ""
         return "" if report.host is None else report.host.hypervisor or "down"
 
     def plan(self, members: tuple[Member, ...], *, balance_groups: bool = False) -> Change | None:

@@ -83,7 +83,7 @@ class Authority:
     def _builder(
         self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, valid: tuple[datetime, datetime], *, authority: bool
     ) -> x509.CertificateBuilder:
-        """With the extensions that strict verification requires."""
+        """Begin a certificate that this authority issues, with the extensions that strict verification requires."""
         usage = x509.KeyUsage(
             digital_signature=True,
             key_cert_sign=authority,

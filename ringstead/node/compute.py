@@ -120,18 +120,27 @@ def check_host(settings: NodeSettings, *, is_restored: bool = False) -> HostChec
 
 
 def _missing_packages(is_xen: bool, has_networks: bool) -> str:
+    """Return the shell commands that install what this machine lacks to be a host; empty if it lacks nothing."""
     wanted = {"libvirtd": "libvirt-daemon-system", "qemu-img": "qemu-utils"}
-    wanted |= {} if is_xen else {"qemu-system-x86_64": "qemu-system-x86"}
+    if not is_xen:
+        wanted["qemu-system-x86_64"] = "qemu-system-x86"
     packages = [package for program, package in wanted.items() if find_program(program) is None]
-    packages += network_needs.missing_packages() if has_networks else []
-    lacks_binding, is_packaged = importlib.util.find_spec("libvirt") is None, sys.prefix == _PACKAGED
+    if has_networks:
+        packages += network_needs.missing_packages()
+    lacks_binding = importlib.util.find_spec("libvirt") is None
+    is_packaged = sys.prefix == _PACKAGED
     if lacks_binding:
         packages += ["python3-libvirt"] if is_packaged else packages_to_compile()
-    commands = [f"apt-get install {' '.join(packages)}"] * bool(packages)
-    return " && ".join(commands + ["pip install libvirt-python"] * (lacks_binding and not is_packaged))
+    commands = []
+    if packages:
+        commands.append(f"apt-get install {' '.join(packages)}")
+    if lacks_binding and not is_packaged:
+        commands.append("pip install libvirt-python")
+    return " && ".join(commands)
 
 
 def _check_bridge(name: str) -> None:
+    """Raise UsageError unless this machine has a Linux bridge of this name."""
     if name not in (device for _, device in socket.if_nameindex()):
         raise UsageError(f"this machine has no bridge {name}; create it first (docs/operation/libvirt-hosts.md)")
     device = Path("/sys/class/net") / name
@@ -142,6 +151,7 @@ def _check_bridge(name: str) -> None:
 
 
 def _probe(config: ComputeConfig, user: pwd.struct_passwd, groups: list[int]) -> dict[str, Any]:
+    """Ask libvirt about this machine in a subprocess, as the node's user, and return its findings. Raises RingsteadError."""
     hypervisor = "" if config.hypervisor == "auto" else config.hypervisor
     as_user: dict[str, Any] = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": groups}
     try:
@@ -159,14 +169,22 @@ def _probe(config: ComputeConfig, user: pwd.struct_passwd, groups: list[int]) ->
     if done.returncode == 0:
         return dict(json.loads(done.stdout))
     why = done.stderr.strip().rpartition("\n")[2]
-    if re.search(r"Permission denied|authentication", why):
+    if _is_access_denied(why):
         raise RingsteadError(
             f"the user {user.pw_name} may not use libvirt: run `usermod -aG libvirt,libvirt-qemu {user.pw_name}`"
         )
-    raise RingsteadError(why + "; install libvirt-daemon-system, and start libvirtd" * ("does not answer" in why))
+    if "does not answer" in why:
+        raise RingsteadError(f"{why}; install libvirt-daemon-system, and start libvirtd")
+    raise RingsteadError(why)
+
+
+def _is_access_denied(why: str) -> bool:
+    """Return whether the probe failed for lack of rights. Only the text of libvirt's error tells that."""
+    return bool(re.search(r"Permission denied|authentication", why))
 
 
 def _check_folder(folder: Path, qemu_user: int, group: int, is_restored: bool = False) -> None:
+    """Raise UsageError unless the host's folder can be written, is empty if it is new, and QEMU's user can reach it."""
     instead = "choose another with --set compute.data_dir=PATH"
     if not folder.parent.is_dir() or not os.access(folder if folder.exists() else folder.parent, os.W_OK):
         raise UsageError(f"the host's folder {folder} cannot be made; {instead}")
@@ -175,18 +193,25 @@ def _check_folder(folder: Path, qemu_user: int, group: int, is_restored: bool = 
         raise UsageError(f"the host's folder {folder} is not empty; {instead}")
     for parent in folder.resolve().parents if qemu_user else ():
         about = parent.stat()
-        right = stat.S_IXUSR if about.st_uid == qemu_user else stat.S_IXGRP if about.st_gid == group else stat.S_IXOTH
+        if about.st_uid == qemu_user:
+            right = stat.S_IXUSR
+        elif about.st_gid == group:
+            right = stat.S_IXGRP
+        else:
+            right = stat.S_IXOTH
         if not about.st_mode & right:
             raise UsageError(f"QEMU's user cannot enter {parent} to reach the host's folder; {instead}")
 
 
 def _group(number: int) -> str:
+    """Return a group's name, or its number as text if it has none."""
     with suppress(KeyError):
         return grp.getgrgid(number).gr_name
     return str(number)
 
 
 async def host_report(config: ComputeConfig) -> HostReport:
+    """Ask this node's compute agent what the host holds. If it does not answer in time, the report has a problem."""
     from scheduler.drivers.hypervisor import HypervisorError  # most nodes never need these
     from scheduler.libvirt.calls.host import Describe
     from scheduler.libvirt.wire import Access, Agent
@@ -217,10 +242,13 @@ def holdings(report: Report) -> HostReport:
 def with_compute(settings_text: str, *, runs: bool, table: dict[str, str]) -> str:
     """A node.toml with `run_compute`, and with these TOML values in `[compute]`. Comments and other lines stay."""
     top, *tables = re.split(r"(?m)^(?=\s*?\[[\w \"']+\][ \t]*(?:#.*)?\r?$)", settings_text.rstrip("\n") + "\n")
-    top = re.sub(r"(?m)^[ \t]*run_compute[ \t]*=.*\n", "", top) + "run_compute = true\n" * runs
+    top = re.sub(r"(?m)^[ \t]*run_compute[ \t]*=.*\n", "", top)
+    if runs:
+        top += "run_compute = true\n"
     own = next((n for n, each in enumerate(tables) if re.match(r"\s*\[\W*compute\W*?\]", each)), None)
     if own is None and table:
-        own, tables = len(tables), [*tables, "\n[compute]\n"]
+        own = len(tables)
+        tables.append("\n[compute]\n")
     for name, value in table.items():
         assert own is not None
         tables[own] = re.sub(rf"(?m)^[ \t]*{name}[ \t]*=\s*(\[[^]]*\])?.*\n", "", tables[own]) + f"{name} = {value}\n"

@@ -64,8 +64,10 @@ def check_disks(paths: Sequence[Path], in_use: Sequence[Path], *, allow_folders:
         check_mount(path, [*in_use, *paths[:index]], mounts, allow_folders=allow_folders)
         if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
             raise UsageError(f"{path} can't be written: it is read-only, or belongs to another user")
-        if (names := set(os.listdir(path)) - {"lost+found"}) and not (keeps and "device.json" in names):
-            what = "a Ringstead device" if "device.json" in names else repr(min(names))
+        names = set(os.listdir(path)) - {"lost+found"}
+        is_device = "device.json" in names
+        if names and not (keeps and is_device):
+            what = "a Ringstead device" if is_device else repr(min(names))
             raise UsageError(f"{path} is not empty: it holds {what}; empty it, or name another disk")
 
 
@@ -92,7 +94,10 @@ def detect_class(device_number: int, sys: Path = Path("/sys")) -> str:
 
 
 def describe(paths: Sequence[Path], classes: Classes = DETECTED) -> list[NewDisk]:
-    """Their labels, sizes and classes. Folders on one file system share its size. Raises UsageError."""
+    """Return the disks at these paths, with label, size and class. Raises UsageError.
+
+    Folders on one file system share its size.
+    """
     systems = [path.stat().st_dev for path in paths]
     disks = []
     for path, system in zip(paths, systems, strict=True):

@@ -55,9 +55,11 @@ class HostPorts:
     """By node number."""
 
     def with_node(self, member: Member, *, is_host: bool) -> HostPorts:
-        """With this node entered or left out."""
-        others = {number: port for number, port in self.ports.items() if number != member.number}
-        return replace(self, ports=others | ({member.number: compute_port(member.place.port)} if is_host else {}))
+        """Return the list with this node entered as a host, or left out."""
+        ports = {number: port for number, port in self.ports.items() if number != member.number}
+        if is_host:
+            ports[member.number] = compute_port(member.place.port)
+        return replace(self, ports=ports)
 
     def addresses(self, record: Record) -> dict[str, str]:
         """The addresses by name, for those that are members."""
@@ -110,7 +112,7 @@ class HostReport:
     """The copies of disks on the ring. Earlier versions report none."""
 
     def check_empty(self, member: Member) -> None:
-        """Raises RingsteadError unless it is known to have nothing that would be lost with it."""
+        """Raise RingsteadError unless the host is known to have nothing that would be lost with it."""
         if self.problem:
             raise RingsteadError(f"{member} may still have servers, and cannot be checked: {self.problem}")
         if self.server_count or self.disk_count:

@@ -37,7 +37,7 @@ def holds_device(path: Path) -> bool:
 
 
 def read_kept(path: Path) -> KeptDisk:
-    """Raises UsageError, OSError."""
+    """Read the identity of the device on a disk that a reinstalled node keeps. Raises UsageError, OSError."""
     try:
         identity = read_identity(RealDisk(), str(path))
     except (NotADevice, DeviceDamaged) as error:
@@ -46,7 +46,10 @@ def read_kept(path: Path) -> KeptDisk:
 
 
 def check_kept(member: Member, disks: Sequence[KeptDisk], seen: Callable[[int], Sequence[bytes]]) -> None:
-    """Raises RingsteadError unless all are the member's. `seen` gives the uuids under a device id, the latest last."""
+    """Raise RingsteadError unless all these disks are the member's own.
+
+    `seen` gives the uuids under a device id, the latest last.
+    """
     ids = {disk.name: disk.id for disk in member.disks}
     for index, disk in enumerate(disks):
         if disk.name not in ids:

@@ -58,7 +58,10 @@ def become_owner(node: Node) -> None:
 
 
 def as_owner(node: Node) -> AbstractContextManager[None]:
-    """Like `become_owner`, for a block: root is needed again afterwards, to start the node through systemd."""
+    """Run a block as the owner of the cluster key, if this is root.
+
+    Unlike with `become_owner`, root's rights return afterwards, to start the node through systemd.
+    """
     return as_owner_of(node.directory.key_file)
 
 
@@ -127,7 +130,8 @@ def start(node: Node) -> None:
 
 def await_host(node: Node) -> None:
     """Wait for the host's agent and disk service, without which the node counts as ready. Raises ServiceFailed."""
-    path, deadline_s = control_path(node.directory.run_dir, SUPERVISOR), time.monotonic() + _HOST_START_S_MAX
+    path = control_path(node.directory.run_dir, SUPERVISOR)
+    deadline_s = time.monotonic() + _HOST_START_S_MAX
     while True:
         services = [one for one in ask(path, "status")["services"] if one["name"] in (COMPUTE, RING_DISKS)]
         waiting = [one for one in services if one["state"] not in ("ready", "held")]

@@ -12,7 +12,6 @@ import os
 import socket
 import subprocess
 import sys
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
@@ -20,6 +19,7 @@ from typing import Final, NoReturn
 from ringstead.errors import RingsteadError
 from ringstead.node.location import service_user
 from ringstead.settings.config import NETWORK_SOCKET, NETWORK_STATE
+from ringstead_common.waiting import polls
 from scheduler.libvirt.network_needs import missing_packages
 
 LOG_FILE: Final = NETWORK_STATE / "agent.log"
@@ -34,7 +34,10 @@ def is_listening(path: Path) -> bool:
 
 
 def start_agent(group_id: int) -> None:
-    """As root: start it in the background, unless it runs. A failure is in LOG_FILE; the node can run without it."""
+    """Start the network agent in the background, unless it runs, and wait for it. This needs root.
+
+    A failure is in LOG_FILE; the node can run without the agent.
+    """
     if is_listening(NETWORK_SOCKET):
         return
     command = [sys.executable, "-I" if sys.flags.isolated else "-P", "-m", "ringstead", "node", "run-network"]
@@ -45,10 +48,9 @@ def start_agent(group_id: int) -> None:
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
         )
-    deadline_s = time.monotonic() + START_S_MAX
-    while process.poll() is None and not is_listening(NETWORK_SOCKET) and time.monotonic() < deadline_s:
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(0.2)
+    for _ in polls(START_S_MAX, 0.2):
+        if process.poll() is not None or is_listening(NETWORK_SOCKET):
+            break
 
 
 def become_agent(group: str | None) -> NoReturn:

@@ -21,7 +21,7 @@ class Pending:
 
 
 def pending_changes(record: Record, ring: Ring) -> Pending | None:
-    """None if the newest ring, or the change that is under way, has all nodes and disks of the record."""
+    """Return the record's nodes and disks that neither the newest ring nor the change under way has; None if none."""
     rollout = record.rollout
     if rollout is None and ring.epoch < record.epoch:
         return None  # this node has not got the ring yet

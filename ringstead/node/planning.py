@@ -73,7 +73,9 @@ def ring_of_equals(member: Member, zone_count: int, replicas: int) -> Ring:
 def plan_change(
     members: tuple[Member, ...], replicas: int, rings: Sequence[Ring], waiting: Sequence[Wait] = ()
 ) -> Change | None:
-    """None if the newest of the rings in force is right already. Raises RingsteadError.
+    """Plan the change of the ring that these members need; None if the newest ring in force is right already.
+
+    Raises RingsteadError.
 
     `waiting`: what holds up the move that is under way.
     """

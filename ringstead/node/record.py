@@ -66,7 +66,7 @@ class NewDisk:
 
 @dataclass(frozen=True)
 class Place:
-    """Where a node is. `port` is that of its agent."""
+    """A node's address, region and zone. `port` is that of its agent."""
 
     address: str
     port: int
@@ -104,7 +104,7 @@ class Member:
         return range(self.slot * WRITERS_PER_NODE, (self.slot + 1) * WRITERS_PER_NODE)
 
     def devices(self) -> list[Device]:
-        """Its disks, as the ring should have them. Raises TopologyError."""
+        """Return its disks as the devices that the ring should have. Raises TopologyError."""
         at = self.place
         return [
             with_class(
@@ -182,7 +182,7 @@ class Record:
         return member.number < self.next_number and self.numbered(member.number) is None
 
     def invite(self, secret: bytes, now_s: float, replaces: int = 0, *, keeps: bool = False) -> Record:
-        """With one more token, and without those that have expired. Release 0.3 can't read one that `keeps`."""
+        """Return the record with one more token, and without the expired ones. Release 0.3 can't read one that `keeps`."""
         assert replaces or not keeps
         valid = tuple(invitation for invitation in self.invitations if invitation.expires_s > now_s)
         if len(valid) >= INVITATIONS_MAX:
@@ -241,7 +241,7 @@ class Record:
         return grown.with_disks(member, disks, busy_ports)
 
     def with_disks(self, member: Member, disks: Sequence[NewDisk], busy_ports: Collection[int] = ()) -> Record:
-        """With more disks at the end of a member's."""
+        """Return the record with these disks added to a member, each with a new id and a free port."""
         taken = {*busy_ports, *(disk.port for disk in member.disks)}
         first = member.place.port + 1
         ports = [port for port in range(first, first + DISKS_MAX) if port not in taken]
@@ -283,7 +283,7 @@ class Record:
 
 
 def as_plain(value: Record | Member) -> dict[str, Any]:
-    """As it is stored and sent. Earlier versions refuse fields that they do not know, so unused ones are left out."""
+    """Return the value as it is stored and sent. Unused fields are left out, because earlier versions refuse them."""
     unused = (("device_class", ""), ("bodies_only", False), ("keeps", False))
     return asdict(value, dict_factory=lambda items: dict(item for item in items if item not in unused))
 

@@ -287,7 +287,8 @@ class _Running:
 
     async def _adopt(self, node: Node, *, restart: bool = False) -> None:
         """Start and stop only the services that differ."""
-        before, self._shape = self._node, node.write_services()
+        before = self._node
+        self._shape = node.write_services()
         await self._supervisor.adopt(_specs(node, self._shape))
         self._node = node
         if before.runs_controller and node.runs_controller and (restart or before.controller() != node.controller()):

@@ -66,17 +66,17 @@ class Node:
 
     @classmethod
     def load(cls, file: Path) -> Node:
-        """By its node.toml. Raises ConfigError, OSError."""
+        """Load the node from its node.toml and its state folder. Raises ConfigError, OSError."""
         settings = load_settings(file)
         state = settings.config.state_dir
         return cls(settings, _read_member(DataDirectory(state)), Assignment.read(state))
 
     def refreshed(self) -> Node:
-        """With the same settings, and the disks and the assignment that it has now."""
+        """Return the node with the same settings, and with the disks and the assignment that it has now."""
         return replace(self, member=_read_member(self.directory), assignment=Assignment.read(self.directory.path))
 
     def with_controller_reread(self) -> Node:
-        """With what node.toml now says about the controller, and all else unchanged. Raises ConfigError."""
+        """Return the node with what node.toml now says about the controller, and all else unchanged. Raises ConfigError."""
         old, new = self.settings, load_settings(self.settings.file)
         config = replace(
             old.config, run_controller=new.config.run_controller, standby_controller=new.config.standby_controller
@@ -116,11 +116,11 @@ class Node:
         return self.directory.path / "cluster-address"
 
     def cluster_address(self) -> str:
-        """As it was last seen; empty if there is none. Raises OSError."""
+        """Return the cluster's shared address as this node last saw it; empty if there is none. Raises OSError."""
         return self.cluster_address_file.read_text().strip() if self.cluster_address_file.exists() else ""
 
     def url(self, port: int, *, shared: bool = False) -> str:
-        """Where clients reach one of its ports. `shared`: at the cluster's address, if it has one."""
+        """Return the URL at which clients reach one of its ports. With `shared`, at the cluster's address, if it has one."""
         listen = self.settings.config.listen
         host = self.member.place.address if listen in ("0.0.0.0", "::") else listen
         host = (shared and self.cluster_address()) or host
@@ -131,7 +131,7 @@ class Node:
         return self.member.writers[_WRITERS[service]]
 
     def disk_paths(self) -> dict[str, Path]:
-        """Where its disks are mounted, by their names."""
+        """Return where its disks are mounted, by their names."""
         return {disk.name: (self.directory.devices_dir / disk.name).resolve() for disk in self.member.disks}
 
     def proxy(self, index: int = 0) -> ProxyConfig:

@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 from ringstead.errors import ConfigError
 from ringstead.settings.config import ServiceConfig, config_class_of
+from ringstead_common.control_characters import replace_unprintable
 from ringstead_common.text import NotText, text_of, toml_document
 
 if typing.TYPE_CHECKING:
@@ -181,7 +182,7 @@ def _absolute(value: Any, base: Path) -> Any:
 
 
 def _relative(value: Any, base: Path | None) -> Any:
-    """Within the data directory paths are written relative, so that it can be moved."""
+    """Return a path as it is written to a file: relative within the data directory, so that this can be moved."""
     if base is None or not isinstance(value, Path):
         return value
     if value.is_relative_to(base):
@@ -204,4 +205,5 @@ def literal(value: Any) -> str:
 def _quoted(text: str) -> str:
     """A TOML basic string."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return '"' + "".join(char if char.isprintable() else f"\\U{ord(char):08x}" for char in escaped) + '"'
+    printable = replace_unprintable(escaped, lambda character: f"\\U{ord(character):08x}")
+    return f'"{printable}"'

@@ -9,6 +9,7 @@ from typing import Final
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import size_text as size_text
+from ringstead_common.duration_text import short_duration
 from ringstead_common.messages import short
 
 SHARE_RATE: Final = "_s_per_s"
@@ -24,17 +25,8 @@ BYTES_RATE: Final = "bytes_per_s"
 
 
 def age_text(age_s: float) -> str:
-    """A time span in its largest unit, and the one below: `3 d 4 h`, `12 min`, `5 s`."""
-    seconds = round(age_s)
-    for unit, length_s, next_unit, next_length_s in (
-        ("d", 86_400, "h", 3_600),
-        ("h", 3_600, "min", 60),
-        ("min", 60, "s", 1),
-    ):
-        if seconds >= length_s:
-            rest = seconds % length_s // next_length_s
-            return f"{seconds // length_s} {unit} {rest} {next_unit}" if rest else f"{seconds // length_s} {unit}"
-    return f"{seconds} s"
+    """Return a time span in its largest unit, and the one below: `3 d 4 h`, `12 min`, `5 s`."""
+    return short_duration(age_s)
 
 
 def rate_text(name: str, value: float) -> str:
@@ -97,10 +89,5 @@ def parse_expiry(text: str, now_s: float) -> float:
 
 
 def duration_text(duration_s: float) -> str:
-    """`3 d 4 h`, `12 min`, `5 s`."""
-    seconds = round(duration_s)
-    for unit, length, next_unit, next_length in (("d", 86400, "h", 3600), ("h", 3600, "min", 60)):
-        if seconds >= length:
-            rest = seconds % length // next_length
-            return f"{seconds // length} {unit} {rest} {next_unit}" if rest else f"{seconds // length} {unit}"
-    return f"{seconds // 60} min" if seconds >= 120 else f"{seconds} s"
+    """Return a duration like `age_text`, but never with seconds after minutes: `3 d 4 h`, `12 min`, `90 s`."""
+    return short_duration(duration_s, coarse=True)

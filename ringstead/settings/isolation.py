@@ -49,7 +49,7 @@ def service_runs(kind: str, *, in_copy: bool) -> bool:
 
 @contextmanager
 def isolated(key_file: Path) -> Iterator[None]:
-    """If this is the key of a copy, no thread of this process can connect to a network address meanwhile."""
+    """Keep all threads of this process from connecting to network addresses in the block, if the key is that of a copy."""
     if not is_copy(key_file):
         yield
         return

@@ -120,7 +120,7 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
         if changed.keys() & {"rule", "enabled"}:
             _begin_watching(connection, alarm.project, alarm.id, settings)
             columns["watching_s"] = now_s
-        if changed.get("enabled") and alarm.reason.startswith(HELD):
+        if changed.get("enabled") and _is_held(alarm):
             columns["reason"] = NOT_EVALUATED
         if request.new_name not in ("", displayed(alarm)):
             changed["name"] = request.new_name
@@ -137,6 +137,11 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
         return store.get(connection, AlarmRecord, alarm.id)
 
     return await context.request(update)
+
+
+def _is_held(alarm: AlarmRecord) -> bool:
+    """Return whether the evaluator has disabled the alarm. Its record has no field for that; the stored reason tells."""
+    return alarm.reason.startswith(HELD)
 
 
 def _settings_after(

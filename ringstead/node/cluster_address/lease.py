@@ -155,7 +155,8 @@ class AddressLease:
             return
         if bool(until_s) != bool(self._set_until_s):
             log.info(f"this node {'has' if until_s else 'no longer has'} the cluster's address", address=self.address)
-        self._obstacle, self._set_until_s = "", until_s
+        self._obstacle = ""
+        self._set_until_s = until_s
         if not until_s:
             self._leases.gates = {}
 

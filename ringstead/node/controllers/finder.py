@@ -25,6 +25,7 @@ from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.relay import relay_path, splice
 from ringstead.processes.sockets import reachable
 from ringstead.settings.wire_tls import client_context
+from ringstead_common.trio_waiting import polls
 
 GREETING_S_MAX: Final = 4.0
 HEAD_START_S: Final = 0.3
@@ -60,17 +61,18 @@ class Finder:
 
         `wait_s`: for one that may come. `skip_silent`: do not wait again for nodes that have just timed out.
         """
-        deadline_s = trio.current_time() + wait_s
-        while True:
+        async for _ in polls(wait_s, RETRY_S):
             try:
                 return await self._search(trio.current_time() if skip_silent else math.inf)
             except NoController as error:
-                if not error.may_come or trio.current_time() >= deadline_s:
+                if not error.may_come:
                     raise
-            await trio.sleep(RETRY_S)
+                failure = error
+        raise failure
 
     def _candidates(self) -> list[Peer]:
-        here = [_HERE] * self._directory.config_file("controller").exists()
+        """Return the controllers to try: the one that answered last, then this node's own, then the assigned ones."""
+        here = [_HERE] if self._directory.config_file("controller").exists() else []
         return sorted([*here, *Assignment.read(self._directory.path).peers], key=lambda peer: peer != self._last)
 
     async def _search(self, now_s: float) -> trio.abc.Stream:

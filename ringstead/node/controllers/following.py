@@ -33,10 +33,16 @@ class ControllerFollower:
         self._configured = str(settings.tables.get("controller", {}).get("failover", ""))
 
     async def follow(self, members: Sequence[Member], ring: Ring, *, has_hosts: bool) -> Assignment:
-        """Raises StoreError, RingsteadError, OSError."""
-        before, stored = Assignment.read(self._directory.path), await self._stored.read()
+        """Decide whether this node runs a controller, record that here and in the store, and return the assignment.
+
+        Raises StoreError, RingsteadError, OSError.
+        """
+        before = Assignment.read(self._directory.path)
+        stored = await self._stored.read()
         entry = replace(self._entry, runs=self._entry.pinned or before.chosen)
-        controllers, chosen, failover = stored.with_entry(self._number, entry), False, ""
+        controllers = stored.with_entry(self._number, entry)
+        chosen = False
+        failover = ""
         if controllers.is_managed(members, has_hosts=has_hosts or bool(before.failover)):
             failover = controllers.failover(ring, self._configured)
             chosen = any(member.number == self._number for member in controllers.chosen(members))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from ringstead.node import protocol
 from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.record import Member
 from ringstead.processes.control import Answer, ask, control_path
+from ringstead_common.trio_waiting import polls
 
 ROLE_S_MAX: Final = 3.0
 SETTLE_S_MAX: Final = 60.0
@@ -81,7 +83,7 @@ async def settle(store: ObjectStore, members: Sequence[Member], key_file: Path, 
     """
     problem = "the store does not answer"
     with trio.move_on_after(SETTLE_S_MAX):
-        while True:
+        async for _ in polls(math.inf, 1.0):
             with suppress(StoreError):
                 stored = await StoredControllers(store).read()
                 modes = (stored.policy, stored.failover(store.cluster.rings[-1], configured))
@@ -93,7 +95,6 @@ async def settle(store: ObjectStore, members: Sequence[Member], key_file: Path, 
                     problem = "no controller is active"
                 else:
                     return ""
-            await trio.sleep(1.0)
     return problem
 
 

@@ -36,6 +36,7 @@ from ringstead.processes.life import Stop, settle
 from ringstead.services.controller.watchdog import Watchdog
 from ringstead.settings.config import ApiConfig, ControllerConfig
 from ringstead.settings.config_file import load
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.table import DRIVERS
 from scheduler.records.schema import outdated_revisions
 from storage_node.polling import next_poll, next_poll_s
@@ -88,6 +89,8 @@ class Failover:
         self._interval_s = min(COPY_INTERVAL_S, RENEW_SHARE * config.lease_s)
         self._active = False
         self._problem = ""
+        self._is_lease_locked = False
+        """Whether `_problem`, if there is one, is a lock on the lease."""
         self._turn = trio.Lock()
 
     @property
@@ -118,7 +121,8 @@ class Failover:
             await self._preload()
         started_s = trio.current_time()
         while not await self._try_to_activate() and self._problem and not stop.asked:
-            if trio.current_time() - started_s >= (LOCK_WAIT_S if self._problem == LOCKED else STORE_WAIT_S):
+            wait_s = LOCK_WAIT_S if self._is_lease_locked else STORE_WAIT_S
+            if trio.current_time() - started_s >= wait_s:
                 break
             with trio.move_on_after(STORE_RETRY_S):
                 await stop.wait()
@@ -134,7 +138,8 @@ class Failover:
             heartbeat = self._replication.heartbeat
             while not stop.asked and not await self._try_to_activate():
                 # These polls are most of an idle standby's cost, so they are rarer while heartbeats arrive.
-                is_alive, heartbeat = self._replication.heartbeat > heartbeat, self._replication.heartbeat
+                is_alive = self._replication.heartbeat > heartbeat
+                heartbeat = self._replication.heartbeat
                 if self._replication.holder_overdue and not self._problem:
                     await self._preload()
                 with trio.move_on_at(next_poll_s(self._interval_s * (2 if is_alive else 1))):
@@ -161,7 +166,8 @@ class Failover:
         await self.release()
         if self._in_office.cancel_called:
             self._give_way()
-        self._active, self._in_office = False, trio.CancelScope()
+        self._active = False
+        self._in_office = trio.CancelScope()
 
     async def until_relieved(self, stop: Stop) -> None:
         """Wait until the active controller is told to stop, or to step down."""
@@ -169,7 +175,10 @@ class Failover:
             await stop.wait()
 
     async def replicated(self, version: object) -> None:
-        """The hook for `scheduler.sql.database.Database`. Like a commit, the wait can't be cancelled."""
+        """Wait until this version is in the store, if changes are journaled. Like a commit, the wait can't be cancelled.
+
+        It is the hook for `scheduler.sql.database.Database`.
+        """
         if self._replication.journaling:
             with trio.CancelScope(shield=True):
                 await self._commits.wait(version)
@@ -178,10 +187,16 @@ class Failover:
         """Copy changes until cancelled. Raises RingsteadError when this controller must stop."""
         while True:
             await self._commits.copy()
-            await (next_poll if self._replication.journaling else trio.sleep)(self._interval_s)
+            if self._replication.journaling:
+                await next_poll(self._interval_s)
+            else:
+                await trio.sleep(self._interval_s)
 
     async def release(self) -> None:
-        """After the last transaction: copy it, and let a standby take over at once."""
+        """Copy the last changes and give up the lease, so that a standby takes over at once.
+
+        Call it after the last transaction.
+        """
         try:
             with trio.fail_after(LAST_COPY_S_MAX):
                 await self._replication.copy(release=True)
@@ -212,6 +227,7 @@ class Failover:
             await trio.to_thread.run_sync(_load_code, self._config.api_file.exists())
 
     async def _attempt(self, step: Callable[[], Awaitable[None]]) -> bool:
+        """Run one step of copying, and return whether it succeeded. If another controller has taken over, end this one."""
         try:
             await step()
         except Replaced as error:
@@ -223,6 +239,7 @@ class Failover:
         return True
 
     async def _renew_lease(self) -> None:
+        """Keep renewing the lease. End this controller if another has taken over, or its copying has stalled."""
         replication = self._replication
         while not (replication.journaling and self._is_stalled()):
             try:
@@ -240,25 +257,36 @@ class Failover:
         self._end(f"the database could not be stored for {STALL_S_MAX:g} s ({problem}); the controller stops")
 
     def _is_stalled(self) -> bool:
-        """A disk that hangs reports no problem. Neither does SQLite's check of a large database, which gets more time."""
+        """Return whether the database has not been stored for too long.
+
+        Without a reported problem the limit is longer: a disk that hangs reports none, but neither does SQLite's check of a
+        large database.
+        """
         if self._problem and self._replication.lag_s > STALL_S_MAX:
             return True
         return self._replication.stalled_s > 3 * STALL_S_MAX
 
     def _arm_watchdog(self) -> None:
+        """Have the kernel kill this process shortly after the lease's present deadline."""
         if self._watchdog is not None:
             self._watchdog.arm(self._replication.deadline_s + KILL_SHARE * self._config.lease_s - trio.current_time())
 
     def _give_way(self) -> None:
+        """Give up the right to continue with this machine's database, so that the next start is as a standby.
+
+        That happens only with automatic failover, and if the store has all changes.
+        """
         with suppress(OSError):
             self._replication.disown()
 
     def _end(self, reason: str) -> NoReturn:
+        """End this controller at once: by the watchdog if there is one, or else by raising RingsteadError."""
         if self._watchdog is not None:
             self._watchdog.end(reason)
         raise RingsteadError(reason)
 
     async def _watch_lease(self, task_status: trio.TaskStatus[None]) -> None:
+        """End this controller when the lease's deadline passes without a renewal."""
         task_status.started()
         while (left_s := self._replication.deadline_s - trio.current_time()) > 0:
             self._arm_watchdog()
@@ -269,6 +297,7 @@ class Failover:
         )
 
     async def _try_to_activate(self) -> bool:
+        """Try once to take the lease, and return whether this controller is active. A failure is kept as its problem."""
         async with self._turn:
             try:
                 self._active = self._active or await self._replication.activate()
@@ -278,14 +307,17 @@ class Failover:
         return self._active
 
     def _failed(self, event: str, error: Exception) -> None:
+        """Keep an error as this controller's problem. Only the first of a series is logged."""
         reason = _reason(error)
         if not self._problem:
             log.warning(event, reason=reason)
         self._problem = reason
+        self._is_lease_locked = is_locked(error)
 
     def _standby_text(self) -> str:
+        """Return why this controller stands by, and what the operator can do about it."""
         head = self._replication.seen
-        if self._problem not in ("", LOCKED) and self._replication.may_start_without_store:
+        if self._problem and not self._is_lease_locked and self._replication.may_start_without_store:
             advice = "If no other controller has taken over: `ringstead controller promote --keep-local`"
             return f"stands by: {self._problem}. {advice}"
         if self._problem:
@@ -305,10 +337,18 @@ class Failover:
         raise Refused(f"this controller {self._standby_text()}")
 
     async def _role(self, _: Mapping[str, Any]) -> Answer:
-        head, lag_s = self._replication.seen, self._replication.lag_s
-        text = f"is active; the copy of its database in the store is {lag_s:.0f} s old"
-        if (durable := bool(head and head.complete)) and not self._problem:
+        """Answer `controller.role`: whether this controller is active, who holds the lease, and how current the copy is."""
+        head = self._replication.seen
+        lag_s = self._replication.lag_s
+        durable = bool(head and head.complete)
+        if not self._active:
+            text = self._standby_text()
+        elif durable and not self._problem:
             text = "is active; every change is on a majority of the store before it is answered"
+        else:
+            text = f"is active; the copy of its database in the store is {lag_s:.0f} s old"
+            if self._problem:
+                text += f": {self._problem}"
         return {
             "active": self._active,
             "holder": self._replication.name if self._active else head and head.holder,
@@ -320,7 +360,7 @@ class Failover:
             "failover": self._config.failover,
             "lag_s": lag_s if self._active else None,
             "problem": self._problem,
-            "text": text + f": {self._problem}" * bool(self._problem) if self._active else self._standby_text(),
+            "text": text,
         }
 
     async def _step_down(self, message: Mapping[str, Any]) -> Answer:
@@ -340,18 +380,22 @@ class Failover:
         return await self._role(message)
 
     async def _promote(self, message: Mapping[str, Any]) -> Answer:
-        """One attempt. The command repeats it until the lease has run out, or its holder shows that it lives."""
+        """Try to become the active controller, and answer with the role. Only a lock on the lease is waited for.
+
+        The command repeats this until the lease has run out, or its holder shows that it lives. Raises Refused.
+        """
         activate = partial(self._replication.activate, promoted=True, keep_local=bool(message.get("keep_local")))
         until_s = trio.current_time() + LOCK_WAIT_S
         async with self._turn:
-            while True:
+            async for _ in polls(until_s - trio.current_time(), STORE_RETRY_S):
                 try:
                     self._active = self._active or await activate()
                     return await self._role(message)
                 except _FAILURES as error:
-                    if not is_locked(error) or trio.current_time() >= until_s:
-                        raise Refused(f"this controller cannot take over: {_reason(error)}") from error
-                await trio.sleep(STORE_RETRY_S)
+                    failure = error
+                if not is_locked(failure):
+                    break
+        raise Refused(f"this controller cannot take over: {_reason(failure)}") from failure
 
 
 async def require_newest(database: Path, stored: StoredDatabase) -> None:
@@ -368,9 +412,12 @@ async def require_newest(database: Path, stored: StoredDatabase) -> None:
 
 @cache
 def _load_code(with_api: bool) -> None:
+    """Import what an active controller needs: the schema's revisions, all drivers and, if asked, the APIs."""
     outdated_revisions()
-    for name in [driver.module for driver in DRIVERS] + ["ringstead.api.app"] * with_api:
-        importlib.import_module(name)
+    for driver in DRIVERS:
+        importlib.import_module(driver.module)
+    if with_api:
+        importlib.import_module("ringstead.api.app")
     settle()
 
 

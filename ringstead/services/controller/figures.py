@@ -89,7 +89,8 @@ async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str
 
 class _Files:
     def __init__(self, folder: Path, controller: str) -> None:
-        self._folder, self._controller = folder, controller
+        self._folder = folder
+        self._controller = controller
         self._name = f"{controller}.cloud"
 
     def write(

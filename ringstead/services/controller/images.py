@@ -109,11 +109,12 @@ class StoreImages:
         await self._take_back([each.name for each in info.manifest.segments] if info.manifest is not None else [])
 
     async def _loose_segments(self, object_name: str) -> list[bytes]:
-        """Those that a controller stored before it died, the last one first."""
+        """Return the names of the image's segments that a controller stored before it died, the last one first."""
         names: list[bytes] = []
         with contextlib.suppress(StoreError):
             while True:
-                await self._store.head_object(ACCOUNT, SEGMENTS, name := _segment_name(object_name, len(names)))
+                name = _segment_name(object_name, len(names))
+                await self._store.head_object(ACCOUNT, SEGMENTS, name)
                 names.append(name)
         return names[::-1]
 
@@ -173,7 +174,8 @@ class _Pieces:
 
     async def begin(self) -> bool:
         """Begin a body; whether there is anything for it. An image of no byte is one empty body."""
-        first, self._begun = not self._begun, True
+        first = not self._begun
+        self._begun = True
         if not self._next:
             self._next = await anext(self._pieces, b"")
         self._sent = 0

@@ -47,6 +47,7 @@ TOKENS_MAX: Final = 3
 
 @contextmanager
 def _explained() -> Iterator[None]:
+    """Turn the cluster's errors into the scheduler's: RequestError for a usage error, and else SiteUnavailable."""
     try:
         yield
     except UsageError as error:
@@ -56,7 +57,7 @@ def _explained() -> Iterator[None]:
 
 
 class ClusterSite:
-    """See `MachineServices`."""
+    """Gives the tasks of machines the cluster's nodes, boot servers and tokens. `MachineServices` documents its methods."""
 
     def __init__(self, settings: ServiceConfig, store: ObjectStore, key: bytes) -> None:
         self._settings = settings
@@ -69,7 +70,8 @@ class ClusterSite:
         if not self._is_node:
             return ()
         with _explained():
-            members, hosts = (await self._registry.read_confirmed()).members, await self._registry.read_hosts()
+            members = (await self._registry.read_confirmed()).members
+            hosts = await self._registry.read_hosts()
         agents = await self._ask_agents([each for each in members if not self._has_device_up(each)], DOUBTFUL_S_MAX)
         in_ring = {device.id for ring in self._store.cluster.rings for device in ring.disks}
         return tuple(
@@ -94,15 +96,17 @@ class ClusterSite:
             service = BootService()
             if record.dhcp:
                 service = BootService(interface=record.dhcp.interface, is_own_dhcp=bool(record.dhcp.first))
-            if (build := record.installer) is None:
+            build = record.installer
+            if build is None:
                 return service
             server = await self._boot_server((await self._registry.read()).members)
-        system, name = build.manifest.files["system"], build.object_name("system")
+        system = build.manifest.files["system"]
+        name = build.object_name("system")
         return replace(
             service,
             system=Download(download_path(self._key, name), system.size_bytes, system.md5),
             system_bytes=build.manifest.system_bytes,
-            iso_url=server and f"http://{server}/{build.id}/installer.iso",
+            iso_url=f"http://{server}/{build.id}/installer.iso" if server else "",
         )
 
     async def served_count(self, clients: Sequence[str]) -> int | None:
@@ -112,9 +116,14 @@ class ClusterSite:
         return sum(filter(None, counts)) if counts and None not in counts else None
 
     async def _boot_server(self, members: Sequence[Member]) -> str:
-        """This node's comes first: it is up for as long as this controller is."""
-        for asked in ([each for each in members if each.place.address == self._settings.node], members):
-            for member, state in (await self._ask_agents(asked, CONNECT_TIMEOUT_S)).items():
+        """Return the address and port of a boot server that is serving; empty if there is none.
+
+        This node's comes first: it is up for as long as this controller is.
+        """
+        own = [member for member in members if member.place.address == self._settings.node]
+        for asked in (own, members):
+            states = await self._ask_agents(asked, CONNECT_TIMEOUT_S)
+            for member, state in states.items():
                 if state.get("is_serving"):
                     return tcp_address(member.place.address, http_port(member.place))
         return ""
@@ -139,6 +148,7 @@ class ClusterSite:
             return ring_doubt(health_of((await ask_machines(self._settings, self._store)).ring_news), others)
 
     async def _lost_with_system(self, member: Member) -> str:
+        """Return what would be lost with a node's system disk, such as servers or the only controller; empty if nothing."""
         if member.number in (await self._registry.read_hosts()).ports:
             reports = await ask_reports([member], self._settings.cluster_key_file, ANSWER_TIMEOUT_S, of_hosts=True)
             if (report := reports.get(member.number)) is None:
@@ -161,12 +171,14 @@ class ClusterSite:
             answering = await self._ask_agents([each for each in record.members if each != old], CONNECT_TIMEOUT_S)
             if not answering:
                 raise ClusterDown("no node's agent answers")
-            secret, number = secrets.token_bytes(SECRET_BYTES), old.number if old else 0
+            secret = secrets.token_bytes(SECRET_BYTES)
+            number = old.number if old else 0
             try:
                 await self._registry.invite(secret, number, keeps=bool(reinstalls))
             except RingsteadError as error:  # asking again would not help
                 raise RequestError(str(error)) from error
-        authority, places = Authority(self._key), [member.place for member in answering][:TOKENS_MAX]
+        authority = Authority(self._key)
+        places = [member.place for member in answering][:TOKENS_MAX]
         return tuple(Token(at.address, at.port, authority.pin(at.address), secret).text() for at in places)
 
     def download(self, image: ImageRecord) -> Download:
@@ -178,12 +190,15 @@ class ClusterSite:
 
     async def swap_mark(self, machine_id: str, old: str, new: str) -> str:
         def swap(data: bytes | None) -> bytes | None:
-            return (new.encode() or None) if (data or b"") == old.encode() else data
+            if (data or b"") != old.encode():
+                return data
+            return new.encode() or None
 
         with _explained():
             return ((await self._store.records.change(_mark(machine_id), swap)).data or b"").decode()
 
     async def _record(self) -> Record:
+        """Return the record of the cluster's nodes, as a majority has it. Raises UsageError in a cluster without nodes."""
         if not self._is_node:
             raise UsageError("this cluster has no nodes; `ringstead node init --from` converts it")
         return await self._registry.read_confirmed()
@@ -198,7 +213,10 @@ class ClusterSite:
     async def _ask_agents(
         self, members: Sequence[Member], within_s: float, clients: Sequence[str] = ()
     ) -> dict[Member, Mapping[str, Any]]:
-        """The state of the boot service of those that answer, in their order. That of an earlier release is empty."""
+        """Ask the nodes' agents at once, and return the state of the boot service of each that answers in time.
+
+        They are in the order of `members`. The state of an earlier release is empty.
+        """
         states: dict[Member, Mapping[str, Any]] = {}
         request = {"do": "netboot", "clients": list(clients)}
 
@@ -218,7 +236,10 @@ class ClusterSite:
 
 
 def ring_doubt(health: RingHealth | None, down_hosts: Sequence[str]) -> str:
-    """Empty if each disk on the ring has a current majority. A ring whose hosts are all down looks like none."""
+    """Return why some disk on the ring may lack a current majority; empty if each has one.
+
+    A ring whose hosts are all down looks like no ring, so without `health` any host in `down_hosts` is a reason.
+    """
     if health is None:
         return f"host {down_hosts[0]} is down too" if down_hosts else ""
     doubts = (each for each in health.troubles if each.state in (Safety.STALLED, Safety.UNKNOWN))
@@ -227,4 +248,5 @@ def ring_doubt(health: RingHealth | None, down_hosts: Sequence[str]) -> str:
 
 
 def _mark(machine_id: str) -> ObjectName:
+    """Return the name of the stored record that holds a machine's mark."""
     return ObjectName(RESERVED_ACCOUNT, b"\x00nodes", f"machine-mark/{machine_id}".encode())

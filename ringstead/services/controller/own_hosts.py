@@ -56,13 +56,15 @@ class HostList:
         return self._nodes
 
     def _reread(self, path: Path) -> None:
+        """Read the file again if it has changed. After a failure the last list stays, and a new problem is logged."""
         try:
             about = path.stat()
             if (stamp := (about.st_ino, about.st_ctime_ns, about.st_size)) != self._stamp:
                 self._members = [Member(name, address) for name, address in read_hosts(path).items()]
                 addresses, ports = read_nodes(path)
                 self._nodes = Nodes(addresses, ports or self._service_ports, read_proxies(path))
-                self._stamp, self._problem = stamp, ""
+                self._stamp = stamp
+                self._problem = ""
         except (OSError, ConfigError) as error:
             problem = f"{path}: {error.strerror}" if isinstance(error, OSError) else str(error)
             if problem != self._problem:
@@ -71,7 +73,7 @@ class HostList:
 
 
 async def add_pool(cloud: CloudService, hosts: HostList) -> None:
-    """Once a first host answers, add the pool. Returns when the pool is there."""
+    """Wait until the cluster has a host that answers, and add the pool of its own hosts. Returns when the pool is there."""
     problem, is_added = "", False
 
     async def run_once() -> None:

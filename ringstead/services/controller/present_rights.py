@@ -45,6 +45,8 @@ def _unreadable(caller: Caller) -> ServiceError:
 
 
 async def _look_up(identity: Identity, caller: Caller, *, fresh: bool) -> Caller:
+    """Return the caller with the rights that they have now. `fresh` bypasses the cache. Raises ServiceError."""
+
     def refusal(problem: str) -> ServiceError:
         advice = "another member of the project can update or delete the stack"
         return ServiceError(ErrorKind.FORBIDDEN, f"the stack acts for user {caller.user}, who {problem}; {advice}")

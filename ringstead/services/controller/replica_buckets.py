@@ -39,7 +39,7 @@ _PLACE: Final = re.compile(r"(?:([\w-]{1,64})/)?(\w[\w.-]{0,254})", re.ASCII)
 
 @asynccontextmanager
 async def open_bucket(sites: Sites, place: str) -> AsyncIterator[ReplicaBucket]:
-    """`BUCKET` or `REMOTE/BUCKET`. Raises RequestError, TryAgain, Refused."""
+    """Open the bucket at `BUCKET` or `REMOTE/BUCKET` for reading. Raises RequestError, TryAgain, Refused."""
     if (match := _PLACE.fullmatch(place)) is None:
         raise RequestError(f"{place[:80]!r} names no bucket; write BUCKET for one of this cluster, or REMOTE/BUCKET")
     store, (remote, name) = sites.store, match.groups()
@@ -55,7 +55,7 @@ async def open_bucket(sites: Sites, place: str) -> AsyncIterator[ReplicaBucket]:
 
 @asynccontextmanager
 async def open_for_recovery(sites: Sites, place: str) -> AsyncIterator[ReplicaBucket]:
-    """The same, unless this cluster's deletions follow to that bucket.
+    """Open a bucket as `open_bucket` does, but refuse one that this cluster's deletions follow to.
 
     Replication takes equal objects there for its copies. Deleting a recovered backup would then delete blocks that the
     bucket's other backups need.
@@ -73,6 +73,8 @@ async def open_for_recovery(sites: Sites, place: str) -> AsyncIterator[ReplicaBu
 
 
 class LocalBucket:
+    """A bucket of this cluster, as a `ReplicaBucket`."""
+
     def __init__(self, store: ObjectStore, account: str, container: bytes) -> None:
         self._store = store
         self._place = account, container
@@ -93,6 +95,7 @@ class LocalBucket:
                 yield await read_all(await opened.begin(0, opened.info.size_bytes))
 
     async def _open(self, name: str, bytes_max: int) -> list[OpenObject]:
+        """Open each version of an object that is readable and not larger than `bytes_max`."""
         found = []
         for version in [one.version async for one in self._listed(name) if one.name == name.encode()]:
             with suppress(NoSuchObject, CustomerKeyRequired):
@@ -100,6 +103,7 @@ class LocalBucket:
         return [opened for opened in found if opened.info.size_bytes <= bytes_max]
 
     async def _listed(self, prefix: str) -> AsyncGenerator[ListedVersion]:
+        """Yield all versions of the objects with this prefix, without delete markers."""
         marker, version = b"", ""
         while True:
             query = ListQuery(prefix.encode(), marker=marker)
@@ -137,23 +141,28 @@ class RemoteBucket:
         with _explained(self._title):
             ids = [one for key, one in reversed(await retried(partial(self._listed, name))) if key == name]
             if len(ids) > 1:
-                ids.sort(key={one: await retried(partial(self._arrival, name, one)) for one in ids}.__getitem__)
+                arrivals = {one: await retried(partial(self._arrival, name, one)) for one in ids}
+                ids.sort(key=lambda one: arrivals[one])
             for version_id in ids:
                 if data := await retried(partial(self._read, name, {"versionId": version_id}, bytes_max)):
                     yield data
 
     async def _arrival(self, name: str, version_id: str) -> list[str]:
-        """Ringstead lists replicas by their sender's dates. Other servers list by arrival, and answer nothing here."""
+        """Return a key that sorts a version by when it arrived at the remote.
+
+        Ringstead lists replicas by their sender's dates. Other servers list by arrival, and answer nothing here.
+        """
         header, query = REPLICA_HEADER.decode(), {"versionId": version_id}
         reply = await self._client.request("HEAD", name.encode(), query, {header: PROBE}, accept=(400, 404))
         return reply.headers.get(header, "").split()[2:3]
 
     async def _listed(self, prefix: str) -> list[tuple[str, str]]:
+        """Return the key and version id of all versions with this prefix, without delete markers."""
         rows = self._client.rows(prefix.encode(), versions=True)
         return [(row.key, row.version_id) async for row in rows if not row.delete_marker]
 
     async def _read(self, name: str, query: dict[str, str], bytes_max: int) -> bytes:
-        """Empty if it is missing or too large."""
+        """Read an object in ranges, and return its content; empty if it is missing or too large."""
         data, unchanged = bytearray(), dict[str, str]()
         while True:
             headers = {"range": f"bytes={len(data)}-{len(data) + RANGE_BYTES - 1}", **unchanged}
@@ -171,6 +180,7 @@ class RemoteBucket:
 
 @contextmanager
 def _explained(title: str) -> Iterator[None]:
+    """Turn errors of the store or a remote into the scheduler's: TryAgain if they may pass, else Refused or RequestError."""
     try:
         yield
     except (RemoteError, StoreError) as error:

@@ -137,7 +137,7 @@ def placement_settings(config: ControllerConfig) -> PlacementSettings:
 
 
 def _default_keys(path: Path | None) -> tuple[str, ...]:
-    """Raises ConfigError."""
+    """Read the default public SSH keys from this file, and return their lines; none without a file. Raises ConfigError."""
     try:
         return () if path is None else tuple(key.line for key in public_keys(path.read_text(errors="replace")))
     except (OSError, RequestError) as error:
@@ -216,14 +216,14 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
 
 
 def _proxy_config(config: ControllerConfig) -> ProxyConfig:
-    """That of this machine's proxy. Raises ConfigError."""
+    """Load the settings of this machine's proxy. Raises ConfigError."""
     api_file = config.api_file
     proxy_file = load(ApiConfig, api_file).proxy_file if api_file.exists() else api_file.with_name("proxy-1.toml")
     return load(ProxyConfig, proxy_file)
 
 
 def _master_keys(config: ControllerConfig) -> list[bytes]:
-    """Those of this machine's proxy. Only encrypted buckets need them. Raises KeysUnavailable."""
+    """Load the master keys of this machine's proxy. Only encrypted buckets need them. Raises KeysUnavailable."""
     try:
         return MasterKeyFile(_proxy_config(config)).load()
     except ConfigError as error:
@@ -240,7 +240,10 @@ def _service_ports(config: ControllerConfig) -> tuple[int, ...]:
 
 
 def _api_url(config: ControllerConfig) -> str:
-    """Where clients reach the APIs, or would by default. The cluster address outlives this machine."""
+    """Return the URL at which clients reach the APIs, or would by default.
+
+    It prefers the cluster's address, which outlives this machine.
+    """
     try:
         api = load(ApiConfig, config.api_file)
         has_tls = api.tls_certificate_file or load(ProxyConfig, api.proxy_file).tls_certificate_file
@@ -406,7 +409,7 @@ def _assemble(
 
 
 async def _add_simulated(cloud: CloudService, url: str, added: trio.Event) -> None:
-    """At the first start: the simulator's pools, one a zone, and a few flavors to begin with."""
+    """Add the simulator's pools, one a zone, and a few flavors, unless there are pools. Then set `added`."""
     if await cloud.ask(OPERATOR, ListPools()):
         added.set()
         return

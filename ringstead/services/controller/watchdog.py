@@ -23,7 +23,7 @@ SWITCH_S: Final = 0.001
 
 
 class Watchdog:
-    """This process's watchdog. It takes SIGALRM."""
+    """Has the kernel kill this process if it hangs beyond its lease. It takes SIGALRM."""
 
     def arm(self, within_s: float) -> None:
         """Have the kernel kill the process after this time, unless this is called again."""
@@ -32,7 +32,7 @@ class Watchdog:
         signal.setitimer(signal.ITIMER_REAL, max(within_s, 1e-3))  # 0 would stop the timer
 
     def disarm(self) -> None:
-        """The process holds no lease any more."""
+        """Stop the timer, because the process holds no lease any more."""
         signal.setitimer(signal.ITIMER_REAL, 0)
 
     def end(self, reason: str) -> NoReturn:

@@ -93,7 +93,7 @@ def daemon_families(control: DaemonControl) -> list[Family]:
 
 
 def _own_families(daemon: Daemon, statistics: dict[str, Any]) -> list[Family]:
-    """Those of one daemon's figures that the others do not have. A list counts, a dictionary has a label."""
+    """Return as metrics the figures that only this daemon has. A list is counted, and a dictionary gets a label."""
     families = []
     rates = {rate.name for rate in daemon.rates}
     for field, value in statistics.items():

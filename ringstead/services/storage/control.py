@@ -218,7 +218,7 @@ class DeviceControl:
                     device.release_fence()
             except (OSError, RingsteadError) as error:
                 raise Refused(f"{name} can't be released: {error}") from error
-            if reason.startswith(READ_FAILED):
+            if _is_for_a_failed_read(reason):
                 self._released_s[name] = trio.current_time()
             self._say(name, device)
             return self.describe(name)
@@ -266,7 +266,7 @@ class DeviceControl:
                         device.release_fence()
 
     def _check_mounted(self, name: str) -> None:
-        """Raises RingsteadError where a device's directory is empty and its file system is gone, or its disk fails."""
+        """Raise RingsteadError if a device's directory is empty and its file system is gone, or if its disk fails."""
         if name not in self._homes:
             return
         path, file_system = self._homes[name]
@@ -318,3 +318,8 @@ def _place_of(path: Path) -> tuple[int, int] | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     return found.st_dev, found.st_ino
+
+
+def _is_for_a_failed_read(fence_reason: str) -> bool:
+    """Return whether a device was fenced because a read failed. A fence is stored as text alone, so that has to tell."""
+    return fence_reason.startswith(READ_FAILED)

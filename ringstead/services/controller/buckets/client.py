@@ -59,7 +59,11 @@ class Apis:
         endpoint: Callable[[str], str],
         audit: Callable[[AuditEntry], None],
     ) -> None:
-        self.store, self.key, self.settings, self.endpoint, self.audit = store, key, settings, endpoint, audit
+        self.store = store
+        self.key = key
+        self.settings = settings
+        self.endpoint = endpoint
+        self.audit = audit
         self.identity = identity = Identity(store, key, clock=self.now_s)
         self.names = BucketNames(store, store.now_us)
         self.uploads = UploadStore(store, settings, store.now_us, os.urandom)
@@ -101,18 +105,26 @@ def refusals(subject: str = "") -> Iterator[None]:
 
 
 class Client:
-    """Policies see its requests as encrypted, and without a source address."""
+    """Calls the store's APIs as one user in one project.
+
+    Policies see its requests as encrypted, and without a source address.
+    """
 
     def __init__(
         self, apis: Apis, project: str, user: str, is_admin: bool, check_lease: Confirm, program: str = "stack"
     ) -> None:
         home, _, name = user.partition(":")
-        self.apis, self.store, self._name, self._program = apis, apis.store, user, program
+        self.apis = apis
+        self.store = apis.store
+        self._name = user
+        self._program = program
         self.user = User(project, name or user, admin=is_admin, home=home if name else "")
-        self.account, self.check_lease = self.user.account, check_lease
+        self.account = self.user.account
+        self.check_lease = check_lease
 
     @contextmanager
     def audited(self, action: str, target: str) -> Iterator[None]:
+        """Write an entry for the block into the audit log, with the status that a client would have got."""
         status = 500
         try:
             yield
@@ -134,11 +146,15 @@ class Client:
             )
 
     async def s3(self, operation: str, bucket: str, body: bytes = b"") -> None:
+        """Run an S3 operation on a bucket, and audit it."""
         with self.audited(f"S3 {operation}", bucket):
             await self._run(operation, bucket, b"", {}, body)
 
     async def authorize_deletion(self, bucket: str, key: bytes = b"", version: str | None = None) -> None:
-        """The caller then deletes in the store, under conditions that S3 can't express."""
+        """Raise S3Error unless the user may delete this bucket, object or version. Nothing is deleted.
+
+        The caller then deletes in the store, under conditions that S3 can't express.
+        """
         await self._run(
             "DeleteObject" if key else "DeleteBucket", bucket, key, {"versionId": version} if version else {}
         )
@@ -153,13 +169,14 @@ class Client:
         await self.apis.s3.run(call)
 
     async def swift_post(self, container: str, headers: Mapping[str, str]) -> None:
-        """An empty name means the account."""
+        """POST these headers to a container with Swift's API, and audit that. An empty name means the account."""
         request = _request("POST", {name.encode(): value.encode() for name, value in headers.items()})
         target = " ".join((container or self.account, *sorted(headers)))
         with self.audited(f"Swift POST {'container' if container else 'account'}", target):
             await self.apis.swift.run_for(self.user, request, Target(self.account, container.encode(), b""))
 
     async def iam(self, operation: str, name: str, **values: str) -> Any:
+        """Run an IAM operation on the user `name`, and return its result. Changes are audited."""
         is_read = operation.startswith(("Get", "List"))
         with nullcontext() if is_read else self.audited(f"IAM {operation}", f"UserName={name}"):
             facts = RequestFacts("", True, {})

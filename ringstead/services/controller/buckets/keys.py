@@ -30,6 +30,7 @@ async def _delete_keys(client: Client, user: IamUser) -> None:
 
 
 async def show(client: Client, request: ShowBucketKey | PutBucketKey) -> BucketKeyDetails:
+    """Return the key's working access keys, and whether its policy is the one that the request describes."""
     if (user := await _find(client, request.name)) is None:
         raise IamError("NoSuchEntity", f"there is no IAM user {request.name}")
     return BucketKeyDetails(
@@ -39,6 +40,7 @@ async def show(client: Client, request: ShowBucketKey | PutBucketKey) -> BucketK
 
 
 async def put(client: Client, request: PutBucketKey) -> BucketKeyDetails:
+    """Create the key's IAM user if it is missing, and set its policy. With `renew`, replace its access keys by a new one."""
     for bucket in request.buckets:
         await require(client, bucket)
     if (user := await _find(client, request.name)) is None:
@@ -54,6 +56,7 @@ async def put(client: Client, request: PutBucketKey) -> BucketKeyDetails:
 
 
 async def delete(client: Client, request: DeleteBucketKey) -> None:
+    """Delete the key's IAM user with its access keys and policy, if it exists."""
     if user := await _find(client, request.name):
         await _delete_keys(client, user)
         if _POLICY in dict(user.inline):

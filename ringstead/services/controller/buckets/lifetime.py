@@ -67,11 +67,12 @@ class _Listed(NamedTuple):
 
 
 def _holder(metadata: Metadata) -> str | None:
+    """Return the mark of the resource that owns the bucket, or that has begun to create it; None if there is none."""
     return metadata.get(MARK) or metadata.get(INTENT)
 
 
 async def find(client: Client, name: str) -> Metadata | None:
-    """None if the project has no such bucket."""
+    """Return the metadata of the project's bucket, as a majority has it; None if there is no such bucket."""
     if not name or "/" in name or not name.isprintable():  # the store's own containers have such names
         raise ServiceError(ErrorKind.INVALID, "a bucket's name can't be empty, or have `/` or control characters")
     check_lengths(name.encode(), b"", SwiftSettings())
@@ -82,13 +83,17 @@ async def find(client: Client, name: str) -> Metadata | None:
 
 
 async def require(client: Client, name: str) -> Metadata:
+    """Return the metadata of the project's bucket. Raises ServiceError if there is no such bucket."""
     if (metadata := await find(client, name)) is None:
         raise ServiceError(ErrorKind.NOT_FOUND, f"project {client.user.project} has no bucket {name}")
     return metadata
 
 
 async def show(client: Client, request: ShowBucket) -> BucketDetails:
-    metadata, bucket, apis = await require(client, request.name), request.name.encode(), client.apis
+    """Return a bucket's mark, usage, endpoint and headers, and the digests of its settings."""
+    metadata = await require(client, request.name)
+    bucket = request.name.encode()
+    apis = client.apis
     usage = await bucket_usage(client.store.containers, client.account, bucket)
     count = usage.object_count or len(await _contents(client, bucket, metadata))
     headers: HeaderList = []
@@ -105,7 +110,10 @@ async def show(client: Client, request: ShowBucket) -> BucketDetails:
 
 
 async def _own(client: Client, request: CheckBucket | PutBucket) -> Metadata | None:
-    """None if the name is free in the project."""
+    """Return the metadata of the bucket if it belongs to the request's mark; None if the name is free in the project.
+
+    Raises ServiceError if the name is invalid or taken.
+    """
     if request.for_s3:
         try:
             check_new_bucket(request.name.encode())
@@ -124,11 +132,13 @@ def _taken(name: str) -> ServiceError:
 
 
 def _check_owner(client: Client, name: str, owner: str | None) -> None:
+    """Raise ServiceError if another project's account owns this S3 name."""
     if owner not in (None, client.account):
         raise ServiceError(ErrorKind.CONFLICT, f"another project has the bucket {name}; choose another name")
 
 
 async def check(client: Client, request: CheckBucket) -> dict[str, str]:
+    """Return the problems that creating or changing the bucket would meet, by setting, or under `name`. Change nothing."""
     problems = {}
     for name, value in {"name": None, **json.loads(request.settings_json)}.items():
         try:
@@ -144,8 +154,10 @@ async def check(client: Client, request: CheckBucket) -> dict[str, str]:
 
 
 async def put(client: Client, request: PutBucket, items: Metadata = NO_METADATA) -> None:
-    """A new bucket has `items` from its first moment."""
-    wanted, bucket, user = json.loads(request.settings_json), request.name.encode(), client.user
+    """Create and mark the bucket unless that is done, and apply its settings. A new one has `items` from the start."""
+    wanted = json.loads(request.settings_json)
+    bucket = request.name.encode()
+    user = client.user
     for name, value in wanted.items():
         with refusals(f"{name}: "):
             settings.check(request.name, name, value)
@@ -154,7 +166,8 @@ async def put(client: Client, request: PutBucket, items: Metadata = NO_METADATA)
         if request.for_s3:
             _check_owner(client, request.name, await client.apis.names.claim(bucket, client.account))
 
-    if MARK not in (metadata := await _own(client, request) or {}):
+    metadata = await _own(client, request) or {}
+    if MARK not in metadata:
         await client.store.ensure_account(client.account)
         await claim()
         await client.check_lease()
@@ -162,13 +175,15 @@ async def put(client: Client, request: PutBucket, items: Metadata = NO_METADATA)
             initial = {**items, INTENT: request.mark, CREATOR: f"{user.id} {user.display_name}"}
             await client.store.create_container(client.account, bucket, initial, only_if_new=True)
         await _mark(client, request)
-        if MARK not in (metadata := await _own(client, request) or {}):
+        metadata = await _own(client, request) or {}
+        if MARK not in metadata:
             raise Unavailable("the new bucket could not be marked; retry")
     await claim()  # a deletion may have released it meanwhile
     await settings.change(client, request.name, wanted, metadata)
 
 
 async def _mark(client: Client, request: PutBucket) -> None:
+    """Write the mark on a bucket that has this request's intent and is still empty. Raises ServiceError for any other."""
     bucket, cluster = request.name.encode(), client.store.cluster
     info = await client.store.containers.confirmed_container(client.account, bucket)
     if MARK in info.metadata:
@@ -177,10 +192,8 @@ async def _mark(client: Client, request: PutBucket) -> None:
         raise _taken(request.name)
     await client.check_lease()
     # It is as old as the items that were seen, so a later creation drops it.
-    placement, items = (
-        cluster.place(container_key(client.account, bucket)),
-        {MARK.encode(): (request.mark.encode(), info.meta_timestamp)},
-    )
+    items = {MARK.encode(): (request.mark.encode(), info.meta_timestamp)}
+    placement = cluster.place(container_key(client.account, bucket))
     await write(
         cluster,
         placement,
@@ -190,6 +203,10 @@ async def _mark(client: Client, request: PutBucket) -> None:
 
 
 async def delete(client: Client, request: DeleteBucket) -> bool:
+    """Delete the marked bucket, or with `purge` first one batch of its contents. Return whether nothing is left to do.
+
+    A bucket with another mark stays, and counts as done.
+    """
     name, bucket = request.name, request.name.encode()
     if (metadata := await find(client, name)) is not None:
         if _holder(metadata) != request.mark:
@@ -215,13 +232,14 @@ async def delete(client: Client, request: DeleteBucket) -> bool:
 
 
 async def _confirm(client: Client, request: DeleteBucket) -> None:
+    """Raise unless the lease is still held, and the bucket still has the request's mark."""
     await client.check_lease()
     if _holder(await find(client, request.name) or {}) != request.mark:
         raise Unavailable("somebody else has just deleted the bucket; retry")
 
 
 async def _contents(client: Client, bucket: bytes, metadata: Metadata) -> list[_Listed]:
-    """The first objects or versions."""
+    """Return the bucket's first PURGE_BATCH objects, or versions if it has them. Raises Unavailable without a majority."""
     containers, query = client.store.containers, ListQuery(limit=PURGE_BATCH)
     if versioning_of(metadata):
         await client.store.certain_catalog(CONTAINER, container_key(client.account, versions_container(bucket)))
@@ -253,6 +271,7 @@ async def _purge(client: Client, request: DeleteBucket, metadata: Metadata) -> b
 
 
 async def _delete_one(client: Client, name: str, listed: _Listed, conditional: bool) -> None:
+    """Delete one object or version, if the user may. With `conditional`, one overwritten since the listing stays."""
     is_reusable = conditional and listed.version in (None, NULL)
     conditions = Conditions(if_written_before=listed.timestamp + 1) if is_reusable else NO_CONDITIONS
     await client.authorize_deletion(name, listed.key, listed.version)
@@ -261,6 +280,7 @@ async def _delete_one(client: Client, name: str, listed: _Listed, conditional: b
 
 
 async def _delete_all(client: Client, request: DeleteBucket, contents: list[_Listed], *, conditional: bool) -> None:
+    """Check mark and lease, and delete what was listed, several keys at once. Stop at the first failure, and raise it."""
     await _confirm(client, request)
     failures: list[ServiceError] = []
 

@@ -25,12 +25,18 @@ if TYPE_CHECKING:
 
 
 class StoreBuckets:
-    """`proxy` reads the settings of this machine's proxy, or raises ConfigError."""
+    """Answers the requests about stacks' buckets and their keys. Changes of one resource take turns.
+
+    `proxy` reads the settings of this machine's proxy, or raises ConfigError.
+    """
 
     def __init__(
         self, store: ObjectStore, key: bytes, proxy: Callable[[], ProxyConfig], audit: Callable[[AuditEntry], None]
     ) -> None:
-        self._store, self._key, self._proxy, self._audit = store, key, proxy, audit
+        self._store = store
+        self._key = key
+        self._proxy = proxy
+        self._audit = audit
         self._turns: WeakValueDictionary[Resource, trio.Lock] = WeakValueDictionary()
 
     @cached_property

@@ -73,7 +73,7 @@ _S3: Final = {
 
 
 def digests(metadata: Metadata, key: bytes) -> dict[str, str]:
-    """Keyed, because some values are secrets."""
+    """Return a short digest of each setting that the bucket has, by its name. They are keyed, because some are secrets."""
     items = {name: each.item for name, each in _S3.items()}
     items |= {"policy": POLICY, "x-container-read": READ_ACL, "x-container-write": WRITE_ACL}
     items |= {f"x-container-meta-{item.removeprefix('meta:')}": item for item in metadata if item.startswith("meta:")}
@@ -86,7 +86,7 @@ def digests(metadata: Metadata, key: bytes) -> dict[str, str]:
 
 
 def check(bucket: str, name: str, value: Any) -> None:
-    """Raises S3Error or SwiftError."""
+    """Check the value of one setting as S3 or Swift would, and change nothing. Raises S3Error or SwiftError."""
     if value is None:
         return
     try:
@@ -103,7 +103,10 @@ def check(bucket: str, name: str, value: Any) -> None:
 
 
 async def change(client: Client, bucket: str, settings: Mapping[str, Any], before: Metadata) -> None:
-    """The headers come first, because a new policy may deny later changes."""
+    """Apply the settings to the bucket; an empty value removes one, or suspends versioning.
+
+    The headers come first, because a new policy may deny later changes.
+    """
     for prefix, container in (("x-container-", bucket), ("x-account-", "")):
         if headers := {name: value or "" for name, value in settings.items() if name.startswith(prefix)}:
             await client.swift_post(container, headers)
@@ -122,4 +125,5 @@ async def change(client: Client, bucket: str, settings: Mapping[str, Any], befor
 
 
 def _document(name: str, value: Any) -> bytes:
+    """Return a setting's value as the XML document that S3 takes."""
     return xml.document(_S3[name].root, shapes.render(value))

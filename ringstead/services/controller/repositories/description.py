@@ -47,7 +47,7 @@ _TIME_S_MAX: Final = 1e11
 
 
 class Described(NamedTuple):
-    """Moments before `kept_since_s` may have lost versions under a shorter retention."""
+    """A stored description with its ETag. Moments before `kept_since_s` may have lost versions under a shorter retention."""
 
     description: RepositoryDescription
     kept_since_s: float = 0.0
@@ -55,7 +55,10 @@ class Described(NamedTuple):
 
 
 def lifecycle_rules(retention_days: int, extra_days: int = 0) -> Rules:
-    """The day beyond the retention lets a restore of the earliest moment finish. Lifecycle rounds up to midnight."""
+    """Return the lifecycle rules of a repository's bucket. A replica keeps everything for `extra_days` longer.
+
+    The day beyond the retention lets a restore of the earliest moment finish. Lifecycle rounds up to midnight.
+    """
     kept_days, short_days = retention_days + 1 + extra_days, 1 + extra_days
     exports = f"{REPOSITORY_PATH}/{EXPORTS_PATH}/"
     return (
@@ -66,7 +69,10 @@ def lifecycle_rules(retention_days: int, extra_days: int = 0) -> Rules:
 
 
 def merged(stored: Described | None, wanted: RepositoryDescription, now_s: float) -> Described:
-    """`wanted` may come from a database that went back in time."""
+    """Return the description to store: `wanted`, but without undoing a deletion or a later, longer retention in `stored`.
+
+    `wanted` may come from a database that went back in time.
+    """
     if stored is None:
         return Described(wanted)
     old, kept_since_s = stored.description, stored.kept_since_s
@@ -97,22 +103,24 @@ async def read_small(
 async def write_small(
     store: ObjectStore, name: ObjectName, data: bytes, conditions: Conditions = NO_CONDITIONS
 ) -> None:
-    """A project that is over its quota can still delete a database."""
+    """Store a small object, regardless of the project's quota: one that is over it can still delete a database."""
     request = PutObjectRequest("application/json", conditions=conditions)
     await exempt(BEYOND_PROJECT_QUOTA, store.put_object)(*name, BytesBody(data), request)
 
 
 def arrived_name(account: str, bucket: bytes, replica_id: str) -> ObjectName:
+    """Return the name of the object that says up to which time the replica with this bucket id has every version."""
     return ObjectName(account, bucket, f"{ARRIVED}{replica_id}".encode())
 
 
 async def read_arrived_us(store: ObjectStore, name: ObjectName) -> int:
+    """Return the time in an `arrived/` object; 0 if it is missing or malformed."""
     text, _ = await read_small(store, name, 16)
     return min(int(text), TIME_US_MAX) if text.isdigit() else 0
 
 
 async def read_description(store: ObjectStore, account: str, bucket: bytes) -> Described | None:
-    """None unless it is valid for this bucket. That of a replica can be anything."""
+    """Return the bucket's description; None if it is missing, or not valid for this bucket. A replica's can be anything."""
     data, etag = await read_small(store, ObjectName(account, bucket, DESCRIPTION), _BYTES_MAX)
     try:
         stored = orjson.loads(data)
@@ -138,7 +146,7 @@ def _check_depth(value: object, depth_max: int) -> None:
 
 
 async def write_description(store: ObjectStore, account: str, bucket: bytes, described: Described) -> None:
-    """Replace the one that has `described.etag`."""
+    """Store the description in place of the one that has `described.etag`. Raises Unavailable if that has changed."""
     data = orjson.dumps({"instance": dict(described.description), "kept_since_s": described.kept_since_s})
     conditions = Conditions(if_match=(described.etag,)) if described.etag else Conditions(if_none_match=("*",))
     try:

@@ -43,7 +43,7 @@ class StillSearching(Unavailable):
 
 
 class Moments:
-    """Those of one bucket. Methods raise Unavailable. Versions after `until_us` do not count."""
+    """Reads the moments of one bucket. Methods raise Unavailable. Versions after their `until_us` do not count."""
 
     def __init__(self, store: ObjectStore, account: str, bucket: bytes) -> None:
         self._store = store
@@ -65,30 +65,45 @@ class Moments:
         return 0.0
 
     async def latest(self, until_us: int) -> float:
-        """The latest moment of any version; 0 if there is none."""
-        best, since_us, unfinished = self._best, self._searched_us, self._unfinished
+        """Return the latest moment of any version; 0 if there is none. Raises StillSearching after WORK_MAX."""
+        best = self._best
+        since_us = self._searched_us
+        unfinished = self._unfinished
         known: dict[str, float] = {}
-        best_s, work = await self._moment_of(best, known) if best else 0.0, 0
+        best_s = await self._moment_of(best, known) if best else 0.0
         if best and not (best_s and microseconds(best.timestamp) <= until_us):  # it has expired, or the bucket is new
-            best, best_s, since_us, unfinished = None, 0.0, 0, None
-        next_us, searched_us = unfinished or (until_us, max(0, min(self._store.now_us(), until_us) - LATE_US))
+            best = None
+            best_s = 0.0
+            since_us = 0
+            unfinished = None
+        if unfinished:
+            next_us, searched_us = unfinished
+        else:
+            next_us = until_us
+            searched_us = max(0, min(self._store.now_us(), until_us) - LATE_US)
+        work = 0
         versions = history(self._store.containers, self._name, since_us=since_us, until_us=min(next_us, until_us))
         async with aclosing(versions) as rows:
             async for row in rows:
                 if _limit_s(row) <= best_s:
                     break
                 if work >= WORK_MAX:
-                    self._best, self._searched_us = best, since_us
+                    self._best = best
+                    self._searched_us = since_us
                     self._unfinished = microseconds(row.timestamp), searched_us
                     raise StillSearching("the latest moment is still being searched for; retry, or name a moment")
                 work += 1 if row.etag in known else _READ_WORK
-                if (moment_s := await self._moment_of(row, known)) > best_s:
-                    best, best_s = row, moment_s
-        self._best, self._searched_us, self._unfinished = best, min(searched_us, until_us), None
+                moment_s = await self._moment_of(row, known)
+                if moment_s > best_s:
+                    best = row
+                    best_s = moment_s
+        self._best = best
+        self._searched_us = min(searched_us, until_us)
+        self._unfinished = None
         return await self.latest(until_us) if unfinished else best_s  # versions were added meanwhile
 
     async def view_time_us(self, moment_s: float, until_us: int) -> int:
-        """When this moment first became restorable; 0 if it has not."""
+        """Return the time of the first version that covers this moment and so made it restorable; 0 if none does."""
         since_us = int(min(TIME_US_MAX, max(0, (moment_s - CLOCK_ERROR_S - 1) * 1e6)))
         known: dict[str, float] = {}
         versions = history(self._store.containers, self._name, since_us=since_us, until_us=until_us, oldest_first=True)
@@ -99,7 +114,10 @@ class Moments:
         return 0
 
     async def _moment_of(self, row: ListedObject, known: dict[str, float]) -> float:
-        """`known` has what this search has read, by ETag."""
+        """Return the moment that a version holds, but no later than its own time allows; 0 if it holds nonsense.
+
+        `known` has what this search has read, by ETag.
+        """
         if row.content_type == MARKER_TYPE or row.size_bytes > _BYTES_MAX:
             return 0.0
         if (written_s := known.get(row.etag)) is None:
@@ -111,4 +129,5 @@ class Moments:
 
 
 def _limit_s(row: ListedObject) -> float:
+    """Return the latest moment that a version can count for: its own time, plus the error of a guest's clock."""
     return microseconds(row.timestamp) / 1e6 + CLOCK_ERROR_S

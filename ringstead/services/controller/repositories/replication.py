@@ -52,12 +52,12 @@ CLOCKS_US: Final = 5_000_000
 
 
 async def remote_of(store: ObjectStore, project: str) -> str:
-    """Empty if the project's databases are not replicated."""
+    """Return the remote to which the project's databases are replicated; empty if they are not."""
     return (await store.account_metadata(f"AUTH_{project}") or {}).get(DATABASES_REMOTE, "")
 
 
 async def set_remote(sites: Sites, project: str, remote: str) -> None:
-    """An empty name stops replication, and the copies stay."""
+    """Set the remote to which the project's databases are replicated. An empty name stops that, and the copies stay."""
     store, account = sites.store, f"AUTH_{project}"
     before = await remote_of(store, project)
     if remote:
@@ -81,7 +81,10 @@ async def sources_of(store: ObjectStore, project: str) -> list[ContainerSettings
 
 
 async def replicate(sites: Sites, projects: Iterable[str]) -> list[str]:
-    """One round. Returns what has failed; one repository does not stop the others. Raises Unavailable."""
+    """Run one round for the repositories of these projects, and return what has failed. Raises Unavailable.
+
+    One repository does not stop the others, unless its remote is silent.
+    """
     problems = []
     for project in projects:
         remote = await remote_of(sites.store, project)
@@ -96,6 +99,7 @@ async def replicate(sites: Sites, projects: Iterable[str]) -> list[str]:
 
 
 async def _replicate(sites: Sites, source: ContainerSettings, remote: str) -> None:
+    """Set up one repository's link, target bucket and lifecycle rules as far as needed, and note what has arrived."""
     store, account, bucket = sites.store, source.account, source.container
     if (described := await read_description(store, account, bucket)) is None:  # it is being created or purged
         return
@@ -121,23 +125,30 @@ async def _replicate(sites: Sites, source: ContainerSettings, remote: str) -> No
 
 
 async def _create_target(sites: Sites, source: ContainerSettings, remote: str) -> None:
-    async with aclosing(
-        sites.client((await sites.registry.read()).remote(remote), source.container.decode())
-    ) as client:
+    """Create the replica's bucket at the remote. Raises SiteError, also if that is no Ringstead cluster."""
+    registry = await sites.registry.read()
+    async with aclosing(sites.client(registry.remote(remote), source.container.decode())) as client:
         await create_target(client, source)
         if not (await probe(client)).id:
             raise SiteError("only another Ringstead cluster keeps the times of versions, which a restore needs")
 
 
 def _replica_rules(description: RepositoryDescription) -> lifecycle.Rules:
-    """That of a deleted instance empties itself."""
+    """Return the lifecycle rules of a replica. That of a deleted instance empties itself when the retention is over."""
     rules = lifecycle_rules(description.retention_days, EXTRA_DAYS)
-    end_s = (int(description.deleted_s // DAY_S) + 1 + description.retention_days + EXTRA_DAYS) * DAY_S
-    return (*rules, lifecycle.Rule("deleted", scope="Filter", date_s=end_s)) if description.deleted_s else rules
+    if not description.deleted_s:
+        return rules
+    end_day = int(description.deleted_s // DAY_S) + 1 + description.retention_days + EXTRA_DAYS
+    return (*rules, lifecycle.Rule("deleted", scope="Filter", date_s=end_day * DAY_S))
 
 
 async def _note_arrival(store: ObjectStore, source: ContainerSettings, link: Link, target: Target) -> None:
-    asked_us, ledger = store.now_us(), Ledger(store.containers, link.id)
+    """Write into the bucket up to which time the target has every version, if that covers a new moment.
+
+    Nothing is written while the link has failures, copies only a part, or has not finished its first comparison.
+    """
+    asked_us = store.now_us()
+    ledger = Ledger(store.containers, link.id)
     # In this order: a key that fails is noted before it leaves the queue, or the comparison passes it.
     progress = await ledger.progress()
     queued, _ = await ledger.queue.confirmed_page(ListQuery(limit=1))
@@ -148,7 +159,8 @@ async def _note_arrival(store: ObjectStore, source: ContainerSettings, link: Lin
         return
     until_us = min([asked_us, *(microseconds(row.timestamp) for row in queued)]) - CLOCKS_US
     name = arrived_name(source.account, source.container, target.state.id)
-    since_us, moment = await read_arrived_us(store, name) + 1, ObjectName(source.account, source.container, MOMENT)
+    since_us = await read_arrived_us(store, name) + 1
+    moment = ObjectName(source.account, source.container, MOMENT)
     if since_us <= until_us:
         async with aclosing(history(store.containers, moment, since_us=since_us, until_us=until_us)) as newer:
             if await anext(newer, None):

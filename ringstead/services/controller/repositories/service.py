@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -60,7 +60,7 @@ PIECES_DELETED_AT_ONCE: Final = 100
 
 
 class StoreRepositories:
-    """See `Repositories`."""
+    """Keeps the backups of databases in buckets of the store. `Repositories` documents its methods."""
 
     def __init__(self, buckets: StoreBuckets) -> None:
         self._buckets = buckets
@@ -68,14 +68,20 @@ class StoreRepositories:
 
     @contextmanager
     def _client(self, project: str, check_lease: CheckLease = trio.lowlevel.checkpoint) -> Iterator[Client]:
+        """Give a client that acts in the project as an administrator. The store's errors become ServiceError."""
         with refusals():
             yield Client(self._buckets.apis, project, "controller", True, check_lease, program="database")
 
     async def put(self, repository: RepositoryRecord, check_lease: CheckLease) -> None:
-        name, bucket, wanted = repository.bucket, repository.bucket.encode(), repository.description
+        """Create the repository's bucket unless it exists, and store its description and the rules for its retention."""
+        name = repository.bucket
+        bucket = name.encode()
+        wanted = repository.description
         with self._client(repository.project, check_lease) as client:
-            store, metadata = client.store, await lifetime.find(client, name)
-            if repository.is_replica or (metadata is not None and not _is_own(repository, metadata)):
+            store = client.store
+            metadata = await lifetime.find(client, name)
+            is_anothers = metadata is not None and not _is_own(repository, metadata)
+            if repository.is_replica or is_anothers:
                 if wanted.deleted_s:  # an instance can be deleted although it never got its bucket
                     return
                 raise ServiceError(
@@ -85,20 +91,25 @@ class StoreRepositories:
             if lifetime.MARK not in (metadata or {}):
                 request = PutBucket(name, repository.project, repository.id)
                 await lifetime.put(client, request, {REPOSITORY: repository.id, **initial})
+            present = metadata or initial
             stored = await read_description(store, client.account, bucket)
             described = merged(stored, wanted, client.apis.now_s())
             if described != stored:
                 await check_lease()
-                await _lengthen_rule(client, bucket, metadata or initial, described)
+                await _lengthen_rule(client, bucket, present, described)
                 await write_description(store, client.account, bucket, described)
             settings = initial | {LIFECYCLE: pack(lifecycle_rules(described.description.retention_days))}
-            if not settings.items() <= (metadata or initial).items():
+            if not settings.items() <= present.items():
                 await check_lease()
                 await store.update_container(client.account, bucket, settings)
 
     async def grant(self, project: str, instance_id: str, bucket: str, source: tuple[str, str] | None) -> AccessKey:
         with self._client(project) as client:
-            grant = RepositoryGrant(bucket, f"{REPOSITORY_PATH}/", *((source[0], f"{source[1]}/") if source else ()))
+            if source:
+                source_bucket, source_view = source
+                grant = RepositoryGrant(bucket, f"{REPOSITORY_PATH}/", source_bucket, f"{source_view}/")
+            else:
+                grant = RepositoryGrant(bucket, f"{REPOSITORY_PATH}/")
             pair = await client.apis.identity.repository_keys.grant(project, instance_id, grant)
             return AccessKey(client.apis.settings.region, *pair)
 
@@ -111,18 +122,31 @@ class StoreRepositories:
             return await self._range(client, repository)
 
     async def view(self, repository: RepositoryRecord, moment_s: float | None) -> str:
+        """Return the path in the bucket from which this moment is restored; with None, that of its present content."""
         if moment_s is None:
             return REPOSITORY_PATH
         with self._client(repository.project) as client:
-            if opened := await _open(client, repository):
-                (_, described, until_us), moments = opened, self._moments_of(client, repository)
-                first_s = await moments.first(until_us)
-                is_kept = first_s and moment_s >= max(first_s, _kept_since_s(client, described) - GRACE_S)
-                if (is_kept or 0 < moment_s == await moments.latest(until_us)) and (
-                    time_us := await moments.view_time_us(moment_s, until_us)
-                ):
-                    return f"{view_path(time_us)}/{REPOSITORY_PATH}"
-        raise ServiceError(ErrorKind.NOT_FOUND, f"the backups of {repository.name} do not have that moment")
+            time_us = await self._view_time_us(client, repository, moment_s)
+        if not time_us:
+            raise ServiceError(ErrorKind.NOT_FOUND, f"the backups of {repository.name} do not have that moment")
+        return f"{view_path(time_us)}/{REPOSITORY_PATH}"
+
+    async def _view_time_us(self, client: Client, repository: RepositoryRecord, moment_s: float) -> int:
+        """Return the time of the bucket's view that restores this moment; 0 if it is not restorable.
+
+        The latest moment stays restorable even after the retention has passed.
+        """
+        opened = await _open(client, repository)
+        if opened is None:
+            return 0
+        moments = self._moments_of(client, repository)
+        first_s = await moments.first(opened.until_us)
+        is_kept = first_s and moment_s >= max(first_s, _kept_since_s(client, opened.described) - GRACE_S)
+        if not is_kept:
+            is_latest = moment_s > 0 and moment_s == await moments.latest(opened.until_us)
+            if not is_latest:
+                return 0
+        return await moments.view_time_us(moment_s, opened.until_us)
 
     async def put_piece(self, repository: RepositoryRecord, path: str, content: bytes) -> None:
         with self._client(repository.project) as client:
@@ -149,17 +173,24 @@ class StoreRepositories:
         return len(versions) < PIECES_DELETED_AT_ONCE
 
     async def _range(self, client: Client, repository: RepositoryRecord) -> tuple[float, float]:
-        if not (opened := await _open(client, repository)):
+        """Return the earliest and the latest restorable moment, or zeros. Also repair a lifecycle rule that is too short."""
+        opened = await _open(client, repository)
+        if opened is None:
             return 0.0, 0.0
-        (metadata, described, until_us), moments = opened, self._moments_of(client, repository)
+        moments = self._moments_of(client, repository)
         if not repository.is_replica:
-            await _lengthen_rule(client, repository.bucket.encode(), metadata, described)
-        if not (latest_s := await moments.latest(until_us)):
+            await _lengthen_rule(client, repository.bucket.encode(), opened.metadata, opened.described)
+        latest_s = await moments.latest(opened.until_us)
+        if not latest_s:
             return 0.0, 0.0
-        return min(max(await moments.first(until_us) or latest_s, _kept_since_s(client, described)), latest_s), latest_s
+        first_s = await moments.first(opened.until_us) or latest_s
+        earliest_s = max(first_s, _kept_since_s(client, opened.described))
+        return min(earliest_s, latest_s), latest_s
 
     def _moments_of(self, client: Client, repository: RepositoryRecord) -> Moments:
-        if (place := (client.account, repository.bucket)) not in self._moments:
+        """Return the reader of the repository's moments. It is cached, because it remembers how far it has searched."""
+        place = (client.account, repository.bucket)
+        if place not in self._moments:
             remember(self._moments, place, Moments(client.store, client.account, repository.bucket.encode()))
         return self._moments[place]
 
@@ -185,43 +216,49 @@ class StoreRepositories:
                 await client.store.update_container(client.account, repository.bucket.encode(), changes)
 
     async def _check_due(self, client: Client, repository: RepositoryRecord) -> None:
-        ours, stored = (
-            repository.description,
-            await read_description(client.store, client.account, repository.bucket.encode()),
-        )
+        """Raise ServiceError unless record and bucket both say that the instance was deleted, and the retention is over."""
+        ours = repository.description
+        stored = await read_description(client.store, client.account, repository.bucket.encode())
         if stored is None or not (ours.deleted_s and stored.description.deleted_s):
             raise ServiceError(
                 ErrorKind.CONFLICT, f"the bucket {repository.bucket} does not say that its database was deleted"
             )
         both = merged(stored, ours, 0).description
         used_s = max(both.deleted_s, await self._moments_of(client, repository).latest(TIME_US_MAX))
-        if not (reached_us := client.store.reached_us()):
+        reached_us = client.store.reached_us()
+        if not reached_us:
             raise ServiceError(ErrorKind.UNAVAILABLE, "too few machines tell the time")
         if reached_us / 1e6 < used_s + both.retention_days * DAY_S:
             raise ServiceError(ErrorKind.CONFLICT, f"the retention of the bucket {repository.bucket} has not ended")
 
     async def find(self, project: str) -> list[RepositoryRecord]:
-        store, found = self._buckets.apis.store, []
+        """Return the repositories and replicas that the buckets of a project describe; with an empty name, of all."""
+        store = self._buckets.apis.store
+        found = []
         with refusals():
             projects = [project] if project else await possible_owners(store)
-            for each in await list_buckets(store, projects, prefix=bucket_of("").encode()):
+            for bucket in await list_buckets(store, projects, prefix=bucket_of("").encode()):
                 with suppress(NoSuchContainer):
-                    settings = await store.settings(f"AUTH_{each.project}", each.row.name)
-                    if settings.versioning and (
-                        stored := await read_description(store, settings.account, each.row.name)
-                    ):
-                        one, is_replica = stored.description, not settings.repository
-                        record = RepositoryRecord(
-                            one.instance_id, one.name, each.project, each.name, one, 0, 0, is_replica
-                        )
-                        with self._client(each.project) as client, suppress(StillSearching):
-                            earliest_s, latest_s = await self._range(client, record)
-                            record = replace(record, earliest_s=earliest_s, latest_s=latest_s)
-                        found.append(record)
+                    settings = await store.settings(f"AUTH_{bucket.project}", bucket.row.name)
+                    if not settings.versioning:
+                        continue
+                    stored = await read_description(store, settings.account, bucket.row.name)
+                    if stored is None:
+                        continue
+                    about = stored.description
+                    is_replica = not settings.repository
+                    record = RepositoryRecord(
+                        about.instance_id, about.name, bucket.project, bucket.name, about, 0, 0, is_replica
+                    )
+                    with self._client(bucket.project) as client, suppress(StillSearching):
+                        earliest_s, latest_s = await self._range(client, record)
+                        record = replace(record, earliest_s=earliest_s, latest_s=latest_s)
+                    found.append(record)
         return found
 
 
 def _is_own(repository: RepositoryRecord, metadata: Metadata) -> bool:
+    """Return whether the bucket with this metadata was created for this repository."""
     return metadata.get(REPOSITORY) == repository.id
 
 
@@ -232,27 +269,43 @@ async def _piece_name(client: Client, repository: RepositoryRecord, path: str) -
     return ObjectName(client.account, repository.bucket.encode(), f"{REPOSITORY_PATH}/{path}".encode())
 
 
-async def _open(client: Client, repository: RepositoryRecord) -> tuple[Metadata, Described, int] | None:
-    """With the time up to which the bucket has all versions. None if nothing can be restored from it."""
-    bucket, metadata = repository.bucket.encode(), await lifetime.find(client, repository.bucket)
-    if metadata is None or PURGING in metadata or not (repository.is_replica or _is_own(repository, metadata)):
+class _Opened(NamedTuple):
+    """A repository that can be restored from. Its bucket has all versions up to `until_us`."""
+
+    metadata: Metadata
+    described: Described
+    until_us: int
+
+
+async def _open(client: Client, repository: RepositoryRecord) -> _Opened | None:
+    """Read a repository's bucket and description. Return None if nothing can be restored from it."""
+    bucket = repository.bucket.encode()
+    metadata = await lifetime.find(client, repository.bucket)
+    if metadata is None or PURGING in metadata:
+        return None
+    if not repository.is_replica and not _is_own(repository, metadata):
         return None
     until_us = await _arrived_us(client, bucket) if repository.is_replica else TIME_US_MAX
     described = await read_description(client.store, client.account, bucket)
-    return (metadata, described, until_us) if described else None
+    return _Opened(metadata, described, until_us) if described else None
 
 
 def _kept_since_s(client: Client, described: Described) -> float:
+    """Return the earliest time that the retention still covers."""
     return max(client.apis.now_s() - described.description.retention_days * DAY_S, described.kept_since_s)
 
 
 async def _lengthen_rule(client: Client, bucket: bytes, metadata: Metadata, described: Described) -> None:
+    """Rewrite the bucket's lifecycle rules if they keep old versions for less time than the description needs."""
     rules, stored = lifecycle_rules(described.description.retention_days), unpack(metadata.get(LIFECYCLE, ""))
     if any(one.id == rules[0].id and one.noncurrent_days < rules[0].noncurrent_days for one in stored):
         await client.store.update_container(client.account, bucket, {LIFECYCLE: pack(rules)})
 
 
 async def _arrived_us(client: Client, bucket: bytes) -> int:
-    """Keys are replicated in any order, so a moment can arrive before its log (see `replication`)."""
+    """Return the time up to which a replica has every version; 0 if that is not known.
+
+    Keys are replicated in any order, so a moment can arrive before its log (see `replication`).
+    """
     own_id = bucket_id(client.account, bucket, client.store.container_timestamp(client.account, bucket))
     return await read_arrived_us(client.store, arrived_name(client.account, bucket, own_id))

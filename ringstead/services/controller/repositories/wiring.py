@@ -38,11 +38,12 @@ class LateRepositories:
 
 
 def _projects(connection: Connection) -> list[str]:
+    """Return the projects that have a repository of their own, sorted."""
     return sorted({each.project for each in store.all_of(connection, RepositoryRecord) if not each.is_replica})
 
 
 async def run_replication(tools: Tools, sites: Sites) -> None:
-    """Until cancelled."""
+    """Replicate the repositories of all projects that ask for it, every REPLICATION_S, until cancelled."""
 
     async def run_round() -> None:
         if projects := await tools.database.read_cached(_projects):
