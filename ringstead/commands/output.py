@@ -17,11 +17,12 @@ from old_imports import renamed_in
 from ringstead.settings.figures import duration_text as duration_text
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import decimal_size_text as decimal_size_text
+from ringstead_common.control_characters import UNICODE_CONTROLS, replace_control
 from scheduler.formats.public_names import zone_label
 
 __getattr__ = renamed_in(__name__)
 
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+
 _COLUMN_GAP = "  "
 size_text = decimal_size_text
 """Its released name."""
@@ -42,7 +43,7 @@ class SizeType(click.ParamType[float]):
 
 
 def count_text(count: int, noun: str) -> str:
-    """`1 partition`, `2 partitions`."""
+    """Return a count with its noun: `1 partition`, `2 partitions`."""
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
@@ -157,16 +158,23 @@ def print_note(text: str, label: str = "note") -> None:
 
 
 def safe_text(text: str, style: str = "") -> str:
-    """Control characters are shown as escapes, so that no name can steer the terminal."""
-    return _styled(_CONTROL.sub(lambda found: ascii(found[0])[1:-1], text), style)
+    """Return text with its control characters as escapes, so that no name can steer the terminal.
+
+    `style` is a colour or `bold`. It is applied only on a terminal.
+    """
+    if not text.isprintable():  # tables call this for each cell
+        text = replace_control(text, UNICODE_CONTROLS, lambda character: ascii(character)[1:-1])
+    return _styled(text, style)
 
 
 def _cell_lines(cell: object) -> list[tuple[str, str]]:
+    """Split a cell into its lines, each escaped and paired with the cell's colour."""
     text, style = cell if isinstance(cell, tuple) else (str(cell), "")
     return [(safe_text(line), style) for line in text.split("\n")]
 
 
 def _width(text: str) -> int:
+    """Return how many terminal columns a text takes."""
     if text.isascii():
         return len(text)
     from rich.cells import cell_len
@@ -175,17 +183,23 @@ def _width(text: str) -> int:
 
 
 def _styled(text: str, style: str) -> str:
+    """Return text in a colour or `bold`, or unchanged where standard output shows no colours."""
     if not style or not sys.stdout.isatty() or os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb":
         return text
     return click.style(text, bold=True) if style == "bold" else click.style(text, fg=style)
 
 
 def zone_text(text: str) -> str:
-    """Zones as people see them everywhere: `z2` in region 1, else `r3z2`. Several may be joined by commas."""
+    """Return zones as people see them everywhere: `z2` in region 1, else `r3z2`. Several may be joined by commas."""
     return ",".join(map(zone_label, text.split(",")))
 
 
 def balance_cell(balance: float, within: float = 1.0) -> tuple[str, str]:
-    """A balance with the colour of its sign: what is too full and what is too empty stand out."""
-    style = "red" if balance > within else "cyan" if balance < -within else "green"
-    return f"{balance:+.2f}", style
+    """Return a table's cell for a device's balance: red above `within`, cyan below `-within`, otherwise green."""
+    if balance > within:
+        colour = "red"
+    elif balance < -within:
+        colour = "cyan"
+    else:
+        colour = "green"
+    return f"{balance:+.2f}", colour

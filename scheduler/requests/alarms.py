@@ -6,14 +6,15 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING, Any
 
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import AnswerJson, InProject, Request
 
 if TYPE_CHECKING:
     from scheduler.answers.alarms import AlarmDetails
+    from scheduler.answers.as_json.alarms import AlarmEventJson, AlarmJson, AlarmRecordJson
     from scheduler.records.applications.alarms import AlarmHistoryRecord, AlarmRecord
 
 
-class CreateAlarm(InProject["AlarmRecord"], action="alarm.create"):
+class CreateAlarm(InProject["AlarmRecord", AnswerJson["AlarmRecordJson"]], action="alarm.create"):
     """`state` is the one that it begins in, if not `insufficient data`."""
 
     settings: Mapping[str, Any] = field(default_factory=dict, repr=False)
@@ -22,7 +23,7 @@ class CreateAlarm(InProject["AlarmRecord"], action="alarm.create"):
     id: str = field(default="", kw_only=True)
 
 
-class UpdateAlarm(InProject["AlarmRecord"], action="alarm.set"):
+class UpdateAlarm(InProject["AlarmRecord", AnswerJson["AlarmRecordJson"]], action="alarm.set"):
     """Change the settings that are given; None restores a default. Setting the `state` runs no action, as in Aodh."""
 
     settings: Mapping[str, Any] = field(default_factory=dict, repr=False)
@@ -38,21 +39,23 @@ class CheckAlarmActions(Request[None], action="alarm.check", reads=True):
     urls: tuple[str, ...] = field(default=(), repr=False)
 
 
-class ListAlarms(Request["tuple[AlarmDetails, ...]"], action="alarm.list"):
+class ListAlarms(Request["tuple[AlarmDetails, ...]", AnswerJson["list[AlarmJson]"]], action="alarm.list"):
     """List all alarms, or those of a project."""
 
     project: str = ""
     id: str = ""
 
 
-class ShowAlarm(Request["AlarmDetails"], action="alarm.show"):
+class ShowAlarm(Request["AlarmDetails", AnswerJson["AlarmJson"]], action="alarm.show"):
     """An alarm, with what its rule finds now."""
 
     name: str
     project: str = ""
 
 
-class ListAlarmHistory(Request["tuple[AlarmHistoryRecord, ...]"], action="alarm.history-list"):
+class ListAlarmHistory(
+    Request["tuple[AlarmHistoryRecord, ...]", AnswerJson["list[AlarmEventJson]"]], action="alarm.history-list"
+):
     """An alarm's history, newest first."""
 
     name: str

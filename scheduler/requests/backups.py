@@ -8,6 +8,17 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.backups import (
+        BackupListJson,
+        BackupScanJson,
+        BackupStatusListJson,
+        BackupWorkJson,
+        OneBackupJson,
+        OneScheduleJson,
+        ScheduleListJson,
+    )
+    from scheduler.answers.as_json.servers import ServerWorkJson
+    from scheduler.answers.as_json.storage import VolumeWorkJson
     from scheduler.answers.servers import ServerWork
     from scheduler.answers.storage import (
         BackupWork,
@@ -24,7 +35,7 @@ if TYPE_CHECKING:
     from scheduler.records.volume.backups import BackupRecord
 
 
-class CreateBackup(InProject["BackupWork"], action="backup.create"):
+class CreateBackup(InProject["BackupWork", "BackupWorkJson"], action="backup.create"):
     """Of a server with its volumes, or of one volume. `name` may be empty. `full` reads whole disks; for `lock_s` nobody can
     delete it."""
 
@@ -35,7 +46,7 @@ class CreateBackup(InProject["BackupWork"], action="backup.create"):
     id: str = ""
 
 
-class ListBackups(Request["tuple[BackupRecord, ...]"], action="backup.list"):
+class ListBackups(Request["tuple[BackupRecord, ...]", "BackupListJson"], action="backup.list"):
     """The oldest first. `source` is the id of a server or volume, its name, or the name that it had."""
 
     project: str = ""
@@ -43,22 +54,22 @@ class ListBackups(Request["tuple[BackupRecord, ...]"], action="backup.list"):
     source_id: str = ""
 
 
-class ShowBackup(Request["BackupRecord"], action="backup.show"):
+class ShowBackup(Request["BackupRecord", "OneBackupJson"], action="backup.show"):
     name: str
     project: str = ""
 
 
-class VerifyBackup(InProject["BackupWork"], action="backup.verify"):
+class VerifyBackup(InProject["BackupWork", "BackupWorkJson"], action="backup.verify"):
     """Check every block; with `restore`, by a test restore."""
 
     restore: bool = False
 
 
-class DeleteBackup(InProject["BackupWork"], action="backup.delete"):
+class DeleteBackup(InProject["BackupWork", "BackupWorkJson"], action="backup.delete"):
     """Any that is not locked; no other backup depends on it."""
 
 
-class ScanBackups(Request["Scan"], action="backup.scan"):
+class ScanBackups(Request["Scan", "BackupScanJson"], action="backup.scan"):
     """Record the backups of all projects that the object store has and the database lacks."""
 
 
@@ -85,13 +96,13 @@ class RestoreLost(Request[int], action="backup-replica.restore-lost"):
     subject: str
 
 
-class ShowProtection(Request["tuple[Protection, ...]"], action="backup.status", reads=True):
+class ShowProtection(Request["tuple[Protection, ...]", "BackupStatusListJson"], action="backup.status", reads=True):
     """Show the protection of servers, and of volumes that are detached, not in their server's backup, or backed up alone."""
 
     project: str = ""
 
 
-class RestoreNewServer(InProject["ServerWork"], action="backup.restore-new-server"):
+class RestoreNewServer(InProject["ServerWork", "ServerWorkJson"], action="backup.restore-new-server"):
     """A new server from the backup `name`; see `RestoredServer`."""
 
     server: str
@@ -102,14 +113,14 @@ class RestoreNewServer(InProject["ServerWork"], action="backup.restore-new-serve
     id: str = ""
 
 
-class RestoreIntoServer(InProject["ServerWork"], action="backup.restore-into-server"):
+class RestoreIntoServer(InProject["ServerWork", "ServerWorkJson"], action="backup.restore-into-server"):
     """Replace a server's disks, or only `disks`, by those of the backup `name`. It runs afterwards if it runs now."""
 
     server: str
     disks: tuple[str, ...] = ()
 
 
-class RestoreNewVolume(InProject["VolumeWork"], action="backup.restore-new-volume"):
+class RestoreNewVolume(InProject["VolumeWork", "VolumeWorkJson"], action="backup.restore-new-volume"):
     """A new volume from one disk of the backup `name`; `zone`, `near` and `type` as in `CreateVolume`."""
 
     volume: str
@@ -120,27 +131,27 @@ class RestoreNewVolume(InProject["VolumeWork"], action="backup.restore-new-volum
     id: str = ""
 
 
-class RestoreIntoVolume(InProject["VolumeWork"], action="backup.restore-into-volume"):
+class RestoreIntoVolume(InProject["VolumeWork", "VolumeWorkJson"], action="backup.restore-into-volume"):
     """Replace the content of a detached volume by one disk of the backup `name`."""
 
     volume: str
     disk: str = ""
 
 
-class CreateSchedule(InProject["ScheduleDetails"], action="backup-schedule.create"):
+class CreateSchedule(InProject["ScheduleDetails", "OneScheduleJson"], action="backup-schedule.create"):
     """Its first backups begin at once."""
 
     settings: ScheduleSettings
     id: str = field(default="", kw_only=True)
 
 
-class SetSchedule(InProject["ScheduleDetails"], action="backup-schedule.set"):
+class SetSchedule(InProject["ScheduleDetails", "OneScheduleJson"], action="backup-schedule.set"):
     """A new retention applies to its existing backups, a new lock only to later ones."""
 
     settings: ScheduleSettings
 
 
-class ListSchedules(Request["tuple[ScheduleDetails, ...]"], action="backup-schedule.list"):
+class ListSchedules(Request["tuple[ScheduleDetails, ...]", "ScheduleListJson"], action="backup-schedule.list"):
     """List all schedules, or those of a project."""
 
     project: str = ""

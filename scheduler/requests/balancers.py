@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import AnswerJson, InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.balancers import BalancerJson, BalancerRecordJson
     from scheduler.answers.networks import BalancerDetails
     from scheduler.networks.balancers.wanted import (
         ListenerSettings,
@@ -24,7 +25,9 @@ if TYPE_CHECKING:
     from scheduler.records.network.balancers import BalancerRecord
 
 
-class ListBalancers(Request["tuple[BalancerDetails, ...]"], action="load-balancer.list"):
+class ListBalancers(
+    Request["tuple[BalancerDetails, ...]", AnswerJson["list[BalancerJson]"]], action="load-balancer.list"
+):
     """List all load balancers, or those of a project."""
 
     project: str = ""
@@ -32,12 +35,12 @@ class ListBalancers(Request["tuple[BalancerDetails, ...]"], action="load-balance
     """The id of a load balancer, or of one of its parts."""
 
 
-class ShowBalancer(Request["BalancerDetails"], action="load-balancer.show"):
+class ShowBalancer(Request["BalancerDetails", AnswerJson["BalancerJson"]], action="load-balancer.show"):
     name: str
     project: str = ""
 
 
-class CreateBalancer(InProject["BalancerRecord"], action="load-balancer.create"):
+class CreateBalancer(InProject["BalancerRecord", AnswerJson["BalancerRecordJson"]], action="load-balancer.create"):
     """A load balancer with all its parts, or nothing. A listener may name one of `pools`.
 
     Without `security_groups`, a new port is not filtered, and a port that exists keeps its groups.
@@ -53,14 +56,14 @@ class CreateBalancer(InProject["BalancerRecord"], action="load-balancer.create")
     id: str = field(default="", kw_only=True)
 
 
-class UpdateBalancer(InProject["BalancerRecord"], action="load-balancer.update"):
+class UpdateBalancer(InProject["BalancerRecord", AnswerJson["BalancerRecordJson"]], action="load-balancer.update"):
     """A disabled load balancer keeps its address and closes its listeners. None stays as it is."""
 
     settings: Settings = deferred(lambda: Settings())
     security_groups: tuple[str, ...] | None = None
 
 
-class DeleteBalancer(InProject["BalancerRecord"], action="load-balancer.delete"):
+class DeleteBalancer(InProject["BalancerRecord", AnswerJson["BalancerRecordJson"]], action="load-balancer.delete"):
     """With its parts, unless `cascade` is off. Its floating address and certificates stay with the project."""
 
     cascade: bool = True

@@ -6,14 +6,17 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import AnswerJson, InProject, Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.balancers import CertificateJson, CertificateRecordJson
     from scheduler.answers.networks import CertificateDetails, SecretContainer, StackSecret
     from scheduler.records.network.balancers import CertificateRecord
 
 
-class CreateCertificate(InProject["CertificateRecord"], action="certificate.create"):
+class CreateCertificate(
+    InProject["CertificateRecord", AnswerJson["CertificateRecordJson"]], action="certificate.create"
+):
     """`content` is PKCS#12, or PEM with the certificate, its private key and its chain in any order."""
 
     content: bytes = field(default=b"", repr=False)
@@ -23,7 +26,9 @@ class CreateCertificate(InProject["CertificateRecord"], action="certificate.crea
     id: str = field(default="", kw_only=True)
 
 
-class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certificate.list"):
+class ListCertificates(
+    Request["tuple[CertificateDetails, ...]", AnswerJson["list[CertificateJson]"]], action="certificate.list"
+):
     """List all certificates, or those of a project."""
 
     project: str = ""
@@ -31,7 +36,9 @@ class ListCertificates(Request["tuple[CertificateDetails, ...]"], action="certif
     with_balancers: bool = True
 
 
-class DeleteCertificate(InProject["CertificateRecord"], action="certificate.delete"):
+class DeleteCertificate(
+    InProject["CertificateRecord", AnswerJson["CertificateRecordJson"]], action="certificate.delete"
+):
     """Remove a certificate that no listener uses, with its key."""
 
 

@@ -6,21 +6,22 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import AnswerJson, InProject, Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import ConsoleTokenJson, KeyPairListJson, OneKeyPairJson
     from scheduler.answers.servers import ConsoleToken
     from scheduler.lifecycle.servers.labels import Labels
     from scheduler.records.compute.first_boot import KeyPairRecord
 
 
-class CreateConsoleToken(InProject["ConsoleToken"], action="server.console-token"):
+class CreateConsoleToken(InProject["ConsoleToken", "ConsoleTokenJson"], action="server.console-token"):
     """A token for the screen of a server that runs, or for its serial console."""
 
     serial: bool = False
 
 
-class ShowConsoleLog(InProject[str], action="server.console-log", reads=True):
+class ShowConsoleLog(InProject[str, AnswerJson[str]], action="server.console-log", reads=True):
     """What a server wrote to its serial port, as plain text: all that is kept, or the last `lines`.
 
     Readers may not see it: guests print passwords there.
@@ -29,7 +30,7 @@ class ShowConsoleLog(InProject[str], action="server.console-log", reads=True):
     lines: int | None = None
 
 
-class CreateKeyPair(InProject["KeyPairRecord"], action="keypair.create"):
+class CreateKeyPair(InProject["KeyPairRecord", "OneKeyPairJson"], action="keypair.create"):
     """Store public keys, one on each line. `scheduler.first_boot.keys.generate` makes one for a caller who has none."""
 
     public_key: str = field(repr=False)
@@ -47,13 +48,13 @@ class SetKeyPair(InProject["KeyPairRecord"], action="keypair.set"):
     labels: Labels
 
 
-class ListKeyPairs(Request["tuple[KeyPairRecord, ...]"], action="keypair.list"):
+class ListKeyPairs(Request["tuple[KeyPairRecord, ...]", "KeyPairListJson"], action="keypair.list"):
     """List all key pairs, or those of a project."""
 
     project: str = ""
 
 
-class ShowKeyPair(InProject["KeyPairRecord"], action="keypair.show"):
+class ShowKeyPair(InProject["KeyPairRecord", "OneKeyPairJson"], action="keypair.show"):
     """One key pair."""
 
 

@@ -5,9 +5,21 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import AnswerJson, InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.hosts import (
+        DrainJson,
+        EnabledZoneJson,
+        HostListJson,
+        MaintenanceEndJson,
+        MaintenanceJson,
+        OneHostJson,
+        RebalanceJson,
+        SwitchedHostJson,
+        ZoneContentsJson,
+        ZoneListJson,
+    )
     from scheduler.answers.hosts import (
         AggregateDetails,
         Drain,
@@ -27,7 +39,7 @@ if TYPE_CHECKING:
     from scheduler.records.types import HostRecord
 
 
-class ListHosts(Request["tuple[HostDetails, ...]"], action="host.list"):
+class ListHosts(Request["tuple[HostDetails, ...]", "HostListJson"], action="host.list"):
     """List all hosts, or those in a zone."""
 
     zone: str = ""
@@ -37,26 +49,26 @@ class ListHostStates(Request["tuple[HostState, ...]"], action="host.state-list")
     """The states of all hosts. Unlike `ListHosts` it reads no records, so it can be asked for each answer about a server."""
 
 
-class DisableHost(Request["SwitchedHost"], action="host.disable"):
+class DisableHost(Request["SwitchedHost", "SwitchedHostJson"], action="host.disable"):
     """Nothing new comes to it, and its servers stay. A libvirt host hands its routers and load balancers to others."""
 
     name: str
 
 
-class EnableHost(Request["SwitchedHost"], action="host.enable"):
+class EnableHost(Request["SwitchedHost", "SwitchedHostJson"], action="host.enable"):
     """It takes servers again. If it is being emptied, that is called off; moves that have begun go on."""
 
     name: str
 
 
-class SetHost(Request["HostRecord"], action="host.set"):
+class SetHost(Request["HostRecord", "OneHostJson"], action="host.set"):
     """Give it a ratio of vCPUs to processors of its own, or with 0 that of the settings. What runs there stays."""
 
     name: str
     vcpu_ratio: float
 
 
-class EvacuateHost(Request["Drain"], action="host.evacuate"):
+class EvacuateHost(Request["Drain", "DrainJson"], action="host.evacuate"):
     """Empty it: servers of a live host move, those of a dead one are started elsewhere."""
 
     name: str
@@ -72,28 +84,28 @@ class PreviewHost(Request[tuple[str, ...]], action="host.preview"):
     cpu_features: str
 
 
-class DrainZone(Request["Drain"], action="zone.drain"):
+class DrainZone(Request["Drain", "DrainJson"], action="zone.drain"):
     """Empty all hosts of a zone; servers that were asked to be there leave it, too."""
 
     name: str
 
 
-class Rebalance(Request["Levelling"], action="host.rebalance"):
+class Rebalance(Request["Levelling", "RebalanceJson"], action="host.rebalance"):
     """Level the load of all hosts, or of those of a zone among themselves. With `dry_run` the plan alone."""
 
     zone: str = ""
     dry_run: bool = False
 
 
-class ListZones(Request["tuple[ZoneSummary, ...]"], action="zone.list"):
+class ListZones(Request["tuple[ZoneSummary, ...]", "ZoneListJson"], action="zone.list"):
     """All that a host or a pool is in."""
 
 
-class ShowZone(Request["ZoneDetails"], action="zone.show"):
+class ShowZone(Request["ZoneDetails", "ZoneContentsJson"], action="zone.show"):
     name: str
 
 
-class EnableZone(Request[tuple[str, ...]], action="zone.enable"):
+class EnableZone(Request[tuple[str, ...], "EnabledZoneJson"], action="zone.enable"):
     """Its hosts, which are the answer, take servers again. If the zone is being emptied, that is called off; moves that have
     begun go on."""
 
@@ -149,7 +161,7 @@ class SetHostBmc(Request["HostFencing"], action="host.set-bmc"):
     fence_after_s: float | None = None
 
 
-class FenceHost(Request["Drain"], action="host.fence"):
+class FenceHost(Request["Drain", "DrainJson"], action="host.fence"):
     """Cut the power of a silent host and restart its servers elsewhere. `is_off`: the operator's word replaces the BMC's."""
 
     name: str
@@ -168,25 +180,25 @@ class EvacuateServer(InProject["ServerWork"], action="server.evacuate"):
     host: str = ""
 
 
-class ShowMaintenance(Request["HostMaintenance"], action="host.maintenance-show"):
+class ShowMaintenance(Request["HostMaintenance", AnswerJson["MaintenanceJson"]], action="host.maintenance-show"):
     """What runs on a host, and what has left it."""
 
     name: str
 
 
-class CheckMaintenance(Request[tuple[str, ...]], action="host.maintenance-check"):
+class CheckMaintenance(Request[tuple[str, ...], AnswerJson[list[str]]], action="host.maintenance-check"):
     """What could not leave a host now, each with a remedy. It changes nothing."""
 
     name: str
 
 
-class BeginMaintenance(Request[int], action="host.maintenance-begin"):
+class BeginMaintenance(Request[int, AnswerJson[int]], action="host.maintenance-begin"):
     """Close a host, and answer with the task that moves its servers. A host that was evacuated stays so afterwards."""
 
     name: str
 
 
-class EndMaintenance(Request["Returns"], action="host.maintenance-end"):
+class EndMaintenance(Request["Returns", AnswerJson["MaintenanceEndJson"]], action="host.maintenance-end"):
     """Open a host again, unless it is disabled or evacuated too, and bring its servers back now."""
 
     name: str

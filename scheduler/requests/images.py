@@ -6,9 +6,17 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import AnswerJson, InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.images import (
+        ImageListJson,
+        ImageWorkJson,
+        OneImageJson,
+        RegisteredImageJson,
+        TemplateJson,
+    )
+    from scheduler.answers.as_json.servers import FlavorListJson
     from scheduler.answers.images import ImageDetails, ImageFile, ImageMember, ImageWork, TemplateDetails
     from scheduler.lifecycle.images.image_catalog import ImageSettings
     from scheduler.records.compute.templates import Template
@@ -34,7 +42,7 @@ class CreateFlavor(Request["FlavorRecord"], action="flavor.create"):
     """The size of a swap disk, in whole MiB."""
 
 
-class ListFlavors(Request["tuple[FlavorRecord, ...]"], action="flavor.list"):
+class ListFlavors(Request["tuple[FlavorRecord, ...]", "FlavorListJson"], action="flavor.list"):
     """The flavors that are offered to the caller's project; for the operator, all."""
 
     id: str = ""
@@ -46,7 +54,7 @@ class DeleteFlavor(Request["FlavorRecord"], action="flavor.delete"):
     name: str
 
 
-class RegisterImage(Request["ImageRecord"], action="image.create"):
+class RegisterImage(Request["ImageRecord", "RegisteredImageJson"], action="image.create"):
     """An image whose object is in the store already. `checksum` is the object's MD5 in hex, `disk_bytes` the disk's size."""
 
     name: str
@@ -62,7 +70,7 @@ class RegisterImage(Request["ImageRecord"], action="image.create"):
     id: str = field(default="", kw_only=True)
 
 
-class ListImages(Request["tuple[ImageRecord, ...]"], action="image.list"):
+class ListImages(Request["tuple[ImageRecord, ...]", "ImageListJson"], action="image.list"):
     """All, or those that a project can use.
 
     Any project can offer an image to any other. So of those shared with it, a project gets the ones of `member_status`
@@ -74,7 +82,7 @@ class ListImages(Request["tuple[ImageRecord, ...]"], action="image.list"):
     community: bool = False
 
 
-class ShowImage(Request["ImageDetails"], action="image.show"):
+class ShowImage(Request["ImageDetails", "OneImageJson"], action="image.show"):
     name: str
     project: str = ""
 
@@ -86,7 +94,7 @@ class DeleteImage(Request["ImageRecord"], action="image.delete"):
     project: str = ""
 
 
-class CaptureImage(InProject["ImageWork"], action="image.capture"):
+class CaptureImage(InProject["ImageWork", "ImageWorkJson"], action="image.capture"):
     """An image from the disk of `server`, which is in `project`. It is the project's, or with `public` the cloud's."""
 
     server: str
@@ -192,13 +200,13 @@ class RemoveImageMember(Request[None], action="image.member-remove"):
     member_project: str
 
 
-class ListTemplates(Request["tuple[TemplateDetails, ...]"], action="template.list"):
+class ListTemplates(Request["tuple[TemplateDetails, ...]", AnswerJson["list[TemplateJson]"]], action="template.list"):
     """All templates, or those that are offered to a project."""
 
     project: str = ""
 
 
-class SetTemplate(Request["TemplateDetails"], action="template.set"):
+class SetTemplate(Request["TemplateDetails", AnswerJson["TemplateJson"]], action="template.set"):
     """Who may use the templates of this name, in all pools. Servers that were made from them stay.
 
     visibility   None stays as it is

@@ -5,9 +5,18 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Literal
 
-from scheduler.requests.base import InProject, Keys, Request, deferred
+from scheduler.requests.base import AnswerJson, InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import (
+        NetworkListJson,
+        NetworkRecordJson,
+        NetworkWorkJson,
+        OneNetworkJson,
+        OneSubnetJson,
+        SubnetListJson,
+    )
+    from scheduler.answers.as_json.servers import NicWorkJson
     from scheduler.answers.networks import NetworkDetails, NetworkOffer, NicWork, SubnetDetails
     from scheduler.networks import ports
     from scheduler.networks.operations import subnets
@@ -18,7 +27,7 @@ if TYPE_CHECKING:
     from scheduler.records.network.networks import NetworkRecord, SubnetPoolRecord, SubnetRecord
 
 
-class CreateNetwork(InProject["NetworkDetails"], action="network.create"):
+class CreateNetwork(InProject["NetworkDetails", "NetworkWorkJson"], action="network.create"):
     """A network, and with `subnet` its first subnet under the same name."""
 
     wanted: NewNetwork = deferred(lambda: NewNetwork())
@@ -69,11 +78,11 @@ class CheckNetwork(Request[None], action="network.check-new", reads=True):
     provided: NewNetwork | None = None
 
 
-class ExtendNetwork(InProject["NetworkDetails"], action="network.extend"):
+class ExtendNetwork(InProject["NetworkDetails", "NetworkWorkJson"], action="network.extend"):
     """Create a network's VLAN in the pools and on the hosts that lack it."""
 
 
-class ListNetworks(Request["tuple[NetworkDetails, ...]"], action="network.list"):
+class ListNetworks(Request["tuple[NetworkDetails, ...]", "NetworkListJson"], action="network.list"):
     """All networks, or those that a project can use. Without `with_use`, the subnets' addresses are not counted."""
 
     project: str = ""
@@ -82,7 +91,7 @@ class ListNetworks(Request["tuple[NetworkDetails, ...]"], action="network.list")
     with_use: bool = True
 
 
-class ShowNetwork(Request["NetworkDetails"], action="network.show"):
+class ShowNetwork(Request["NetworkDetails", "OneNetworkJson"], action="network.show"):
     """Show a network, and who is on it."""
 
     name: str
@@ -95,7 +104,7 @@ class ShowNetworkOffer(Request["NetworkOffer"], action="network.offer-list"):
     project: str
 
 
-class UpdateNetwork(InProject["NetworkRecord"], action="network.update"):
+class UpdateNetwork(InProject["NetworkRecord", AnswerJson["NetworkRecordJson"]], action="network.update"):
     """None stays as it is. The network keeps its name in the pools."""
 
     new_name: str | None = None
@@ -108,11 +117,11 @@ class UpdateNetwork(InProject["NetworkRecord"], action="network.update"):
     up: bool | None = None
 
 
-class DeleteNetwork(InProject["NetworkDetails"], action="network.delete"):
+class DeleteNetwork(InProject["NetworkDetails", "NetworkWorkJson"], action="network.delete"):
     """Delete an unused network, with its subnets."""
 
 
-class CreateSubnet(InProject["SubnetDetails"], action="subnet.create"):
+class CreateSubnet(InProject["SubnetDetails", "OneSubnetJson"], action="subnet.create"):
     """A subnet on one of the project's own networks."""
 
     network: str
@@ -122,7 +131,7 @@ class CreateSubnet(InProject["SubnetDetails"], action="subnet.create"):
     id: str = field(default="", kw_only=True)
 
 
-class ListSubnets(Request["tuple[SubnetDetails, ...]"], action="subnet.list"):
+class ListSubnets(Request["tuple[SubnetDetails, ...]", "SubnetListJson"], action="subnet.list"):
     """The subnets of the networks that `ListNetworks` has."""
 
     project: str = ""
@@ -143,7 +152,7 @@ class DeleteSubnet(InProject["SubnetRecord"], action="subnet.delete"):
     """Delete an unused subnet."""
 
 
-class AddCard(InProject["NicWork"], action="server.nic-add"):
+class AddCard(InProject["NicWork", "NicWorkJson"], action="server.nic-add"):
     """Another NIC for a server, running or stopped. `card` says whether it joins the default group."""
 
     card: ports.NewNic
@@ -151,7 +160,7 @@ class AddCard(InProject["NicWork"], action="server.nic-add"):
     id: str = field(default="", kw_only=True)
 
 
-class RemoveCard(InProject["NicWork"], action="server.nic-remove"):
+class RemoveCard(InProject["NicWork", "NicWorkJson"], action="server.nic-remove"):
     """Remove the NIC with this MAC, address, network or port id, and free its addresses unless the port is standalone."""
 
     card: str

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.hosts import OnePoolJson, PoolListJson, ReconciledJson
     from scheduler.answers.pools import ExerciseProgress, NetworkDetails, PoolCheck, PoolDetails, Reconciled
 
 
-class AddPool(Request["PoolDetails"], action="pool.create"):
+class AddPool(Request["PoolDetails", "OnePoolJson"], action="pool.create"):
     """Connect to a pool, look at it, and only then record it. `verify` is how its certificate is checked.
 
     A pool of the cluster's own nodes takes no user, password, zone or `verify`.
@@ -27,7 +28,7 @@ class AddPool(Request["PoolDetails"], action="pool.create"):
     id: str = field(default="", kw_only=True)
 
 
-class ListPools(Request["tuple[PoolDetails, ...]"], action="pool.list"):
+class ListPools(Request["tuple[PoolDetails, ...]", "PoolListJson"], action="pool.list"):
     """List all registered pools."""
 
 
@@ -56,7 +57,7 @@ class ListPoolNetworks(Request["tuple[NetworkDetails, ...]"], action="pool-netwo
     """Every name that a new server's network can have."""
 
 
-class Reconcile(Request["Reconciled"], action="pool.reconcile"):
+class Reconcile(Request["Reconciled", "ReconciledJson"], action="pool.reconcile"):
     """Compare records and claims with what the pools hold; with `fix` repair what can be repaired."""
 
     fix: bool = False

@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Keys, Request, Resource, deferred
+from scheduler.requests.base import AnswerJson, InProject, Keys, Request, Resource, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import PortJson, PortRecordJson
     from scheduler.answers.networks import NodePorts, PortDetails
     from scheduler.networks import ports
     from scheduler.networks.operations import port_security
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from scheduler.records.network.networks import PortRecord
 
 
-class ListPorts(Request["tuple[PortDetails, ...]"], action="port.list"):
+class ListPorts(Request["tuple[PortDetails, ...]", AnswerJson["list[PortJson]"]], action="port.list"):
     """Those that match what is given; a server's in the order of its NICs.
 
     With `or_device`, `server_id` may also be the `device_id` that a client has given a port.
@@ -55,7 +56,7 @@ class CreatePort(InProject["PortRecord"], action="port.create"):
     no_addresses: bool = field(default=False, kw_only=True)
 
 
-class UpdatePort(InProject["PortRecord"], action="port.update"):
+class UpdatePort(InProject["PortRecord", AnswerJson["PortRecordJson"]], action="port.update"):
     """None stays as it is. An empty `qos_policy` is none. Answered once the hosts enforce the change."""
 
     new_name: str | None = None

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request, Resource
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.projects import NetworkQuotaJson, QuotaJson, UsageJson
     from scheduler.answers.projects import NetworkQuota, QuotaDetails, Statistics, UsageHistory
     from scheduler.records.network.networks import NetworkQuotaRecord
 
@@ -22,11 +23,11 @@ class ClearProject(Request[None], action="project.clear"):
         return Resource("project", self.project)
 
 
-class ShowQuota(Request["QuotaDetails"], action="quota.show"):
+class ShowQuota(Request["QuotaDetails", "QuotaJson"], action="quota.show"):
     project: str
 
 
-class SetQuota(Request["QuotaDetails"], action="quota.set"):
+class SetQuota(Request["QuotaDetails", "QuotaJson"], action="quota.set"):
     """Set what is named; None stays as it is, and -1 is no limit."""
 
     project: str
@@ -41,7 +42,7 @@ class ShowStatistics(Request["Statistics"], action="cloud.statistics", reads=Tru
     """The figures for `ringstead status`."""
 
 
-class ShowNetworkQuota(Request["NetworkQuota"], action="quota.network-show"):
+class ShowNetworkQuota(Request["NetworkQuota", "NetworkQuotaJson"], action="quota.network-show"):
     project: str
 
 
@@ -49,7 +50,7 @@ class ListNetworkQuotas(Request["tuple[NetworkQuotaRecord, ...]"], action="quota
     """The quotas of the projects that have a limit."""
 
 
-class SetNetworkQuota(Request["NetworkQuota"], action="quota.network-set"):
+class SetNetworkQuota(Request["NetworkQuota", "NetworkQuotaJson"], action="quota.network-set"):
     """Set the limits that are named; -1 is no limit. With `check_use`, none may be below what the project has."""
 
     project: str
@@ -57,7 +58,7 @@ class SetNetworkQuota(Request["NetworkQuota"], action="quota.network-set"):
     check_use: bool = False
 
 
-class ShowUsage(Request["UsageHistory"], action="usage.show"):
+class ShowUsage(Request["UsageHistory", "UsageJson"], action="usage.show"):
     """The usage of one project, or of all."""
 
     start_s: float

@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Keys, Request, deferred
+from scheduler.requests.base import AnswerJson, InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import QosPolicyJson, QosRecordJson
     from scheduler.answers.networks import QosPolicyDetails
     from scheduler.networks.operations.notes import Notes
     from scheduler.records.network.networks import Direction
@@ -18,7 +19,9 @@ class CanLimitBandwidth(Request[bool], action="qos-policy.status"):
     """Whether the cluster has hosts that enforce QoS policies."""
 
 
-class ListQosPolicies(Request["tuple[QosPolicyDetails, ...]"], action="qos-policy.list"):
+class ListQosPolicies(
+    Request["tuple[QosPolicyDetails, ...]", AnswerJson["list[QosPolicyJson]"]], action="qos-policy.list"
+):
     """All policies, or those that a project can use."""
 
     project: str = ""
@@ -35,7 +38,7 @@ class Limit:
     burst_kbit: int = 0
 
 
-class CreateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.create"):
+class CreateQosPolicy(InProject["QosPolicyDetails", AnswerJson["QosPolicyJson"]], action="qos-policy.create"):
     """With `any_name`, the name may be empty or in use."""
 
     limits: tuple[Limit, ...] = ()
@@ -46,7 +49,7 @@ class CreateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.create")
     id: str = field(default="", kw_only=True)
 
 
-class UpdateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.update"):
+class UpdateQosPolicy(InProject["QosPolicyDetails", AnswerJson["QosPolicyJson"]], action="qos-policy.update"):
     """None stays as it is. Each of `limits` replaces that of its direction, and with a rate of 0 removes it."""
 
     new_name: str | None = None
@@ -56,7 +59,7 @@ class UpdateQosPolicy(InProject["QosPolicyDetails"], action="qos-policy.update")
     notes: Notes = deferred(lambda: Notes())
 
 
-class DeleteQosPolicy(InProject["QosPolicyRecord"], action="qos-policy.delete"):
+class DeleteQosPolicy(InProject["QosPolicyRecord", AnswerJson["QosRecordJson"]], action="qos-policy.delete"):
     """Delete an unused policy."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import AnswerJson, InProject, Request
 
 if TYPE_CHECKING:
     from scheduler.answers.storage import RingUpkeep
@@ -25,7 +25,7 @@ class SetRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-set"):
     failover_after_s: float | None = None
 
 
-class ScrubRingDisks(InProject[tuple[str, ...]], action="storage.scrub"):
+class ScrubRingDisks(InProject[tuple[str, ...], AnswerJson[list[str]]], action="storage.scrub"):
     """Begin a scrub of a volume, or of a server's disks on the ring. The answer has their names."""
 
     is_server: bool = False

@@ -5,9 +5,16 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Keys, Request, deferred
+from scheduler.requests.base import AnswerJson, InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import (
+        FloatingIpListJson,
+        OneFloatingIpJson,
+        OneRouterJson,
+        RouterListJson,
+        RouterWorkJson,
+    )
     from scheduler.answers.networks import FloatingIpDetails, Gateway, RouterDetails, RouterWork
     from scheduler.lifecycle.servers.needs import Need
     from scheduler.networks import ports
@@ -16,7 +23,7 @@ if TYPE_CHECKING:
     from scheduler.records.network.networks import FloatingIpRecord
 
 
-class CreateRouter(InProject["RouterWork"], action="router.create"):
+class CreateRouter(InProject["RouterWork", "RouterWorkJson"], action="router.create"):
     """A router between an external network and some subnets. A router VM is also a server of the same name.
 
     external               may be empty
@@ -50,7 +57,7 @@ class CheckRouter(Request["Need | None"], action="router.check-new", reads=True)
     on_hosts: bool | None = None
 
 
-class UpdateRouter(InProject[tuple[int, ...]], action="router.update"):
+class UpdateRouter(InProject[tuple[int, ...], AnswerJson[list[int]]], action="router.update"):
     """Rename or describe a router, or change its external gateway. None stays as it is. Answers with the tasks of a VM.
 
     `routes` replaces all static routes, each a destination and a next hop.
@@ -64,7 +71,7 @@ class UpdateRouter(InProject[tuple[int, ...]], action="router.update"):
     up: bool | None = None
 
 
-class ListRouters(Request["tuple[RouterDetails, ...]"], action="router.list"):
+class ListRouters(Request["tuple[RouterDetails, ...]", "RouterListJson"], action="router.list"):
     """List all routers, or those of a project."""
 
     project: str = ""
@@ -72,31 +79,31 @@ class ListRouters(Request["tuple[RouterDetails, ...]"], action="router.list"):
     keys: Keys = ()
 
 
-class ShowRouter(Request["RouterDetails"], action="router.show"):
+class ShowRouter(Request["RouterDetails", "OneRouterJson"], action="router.show"):
     name: str
     project: str = ""
 
 
-class AddRouterSubnet(InProject["RouterWork"], action="router.add-subnet"):
+class AddRouterSubnet(InProject["RouterWork", "RouterWorkJson"], action="router.add-subnet"):
     """Make a router the gateway of another subnet."""
 
     subnet: str
     id: str = field(default="", kw_only=True)
 
 
-class RemoveRouterSubnet(InProject["RouterWork"], action="router.remove-subnet"):
+class RemoveRouterSubnet(InProject["RouterWork", "RouterWorkJson"], action="router.remove-subnet"):
     """Take a router off a subnet that has no floating addresses."""
 
     subnet: str
 
 
-class DeleteRouter(InProject["RouterWork"], action="router.delete"):
+class DeleteRouter(InProject["RouterWork", "RouterWorkJson"], action="router.delete"):
     """One without floating addresses, with its ports and its server. With `only_unused`, it must have no inner ports."""
 
     only_unused: bool = False
 
 
-class CreateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.create"):
+class CreateFloatingIp(InProject["FloatingIpRecord", "OneFloatingIpJson"], action="floating-ip.create"):
     """Reserve the address `name` of an external network, or any if that is empty. With `port`, also attach it."""
 
     network: str
@@ -115,7 +122,7 @@ class UpdateFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.update
     notes: Notes = deferred(lambda: Notes())
 
 
-class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]"], action="floating-ip.list"):
+class ListFloatingIps(Request["tuple[FloatingIpDetails, ...]", "FloatingIpListJson"], action="floating-ip.list"):
     """List all floating IPs, or those of a project."""
 
     project: str = ""
@@ -143,7 +150,7 @@ class DeleteFloatingIp(InProject["FloatingIpRecord"], action="floating-ip.delete
     detach: bool = False
 
 
-class AddRouterPort(InProject["RouterWork"], action="router.add-port"):
+class AddRouterPort(InProject["RouterWork", "RouterWorkJson"], action="router.add-port"):
     """Connect a router through a port that has no server. So a subnet can have other routers than its gateway."""
 
     port: str
@@ -151,18 +158,18 @@ class AddRouterPort(InProject["RouterWork"], action="router.add-port"):
     """The port is not deleted when it leaves the router."""
 
 
-class RemoveRouterPort(InProject["RouterWork"], action="router.remove-port"):
+class RemoveRouterPort(InProject["RouterWork", "RouterWorkJson"], action="router.remove-port"):
     port: str
 
 
-class ChangeRoutes(InProject["RouterWork"], action="router.routes"):
+class ChangeRoutes(InProject["RouterWork", "RouterWorkJson"], action="router.routes"):
     """Add and remove static routes, each a destination and a next hop. Repeating the request changes nothing."""
 
     added: tuple[tuple[str, str], ...] = ()
     removed: tuple[tuple[str, str], ...] = ()
 
 
-class AddPortForwarding(InProject[str], action="floating-ip.forward"):
+class AddPortForwarding(InProject[str, AnswerJson[str]], action="floating-ip.forward"):
     """Forward some ports of the floating address `name`. Answers with the forwarding's id.
 
     With `forwarding`, it replaces the one with that id, and keeps the id.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Keys, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import OneRuleJson, OneSecurityGroupJson, SecurityGroupListJson
     from scheduler.answers.networks import RuleDetails, SecurityGroupDetails
     from scheduler.networks.operations import security_groups
     from scheduler.networks.operations.notes import Notes
@@ -38,7 +39,9 @@ class UpdateSecurityGroup(InProject["SecurityGroupRecord"], action="security-gro
     any_name: bool = False
 
 
-class ListSecurityGroups(Request["tuple[SecurityGroupDetails, ...]"], action="security-group.list"):
+class ListSecurityGroups(
+    Request["tuple[SecurityGroupDetails, ...]", "SecurityGroupListJson"], action="security-group.list"
+):
     """All, or those of a project. The project `default_of` gets its default group now, if it has none yet.
 
     `id` asks for only that group, and `rule` for only the group that has the rule of this id.
@@ -52,7 +55,7 @@ class ListSecurityGroups(Request["tuple[SecurityGroupDetails, ...]"], action="se
     keys: Keys = ()
 
 
-class ShowSecurityGroup(Request["SecurityGroupDetails"], action="security-group.show"):
+class ShowSecurityGroup(Request["SecurityGroupDetails", "OneSecurityGroupJson"], action="security-group.show"):
     name: str
     project: str = ""
 
@@ -63,7 +66,7 @@ class DeleteSecurityGroup(InProject["SecurityGroupRecord"], action="security-gro
     with_referring_rules: bool = False
 
 
-class AddRule(InProject["RuleDetails"], action="security-group.allow"):
+class AddRule(InProject["RuleDetails", "OneRuleJson"], action="security-group.allow"):
     """Add a rule to a security group."""
 
     wanted: security_groups.NewRule
@@ -87,7 +90,7 @@ class AnnotateRule(InProject["RuleRecord"], action="security-group.annotate-rule
     notes: Notes = deferred(lambda: Notes())
 
 
-class RemoveRule(InProject["RuleDetails"], action="security-group.revoke"):
+class RemoveRule(InProject["RuleDetails", "OneRuleJson"], action="security-group.revoke"):
     rule: str
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import SecureBootUpdateJson, ServerWorkJson
     from scheduler.answers.servers import ServerWork
     from scheduler.first_boot.servers import FirstBoot
     from scheduler.lifecycle.servers.labels import Labels
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from scheduler.records.types import Firmware
 
 
-class ResizeServer(InProject["ServerWork"], action="server.resize"):
+class ResizeServer(InProject["ServerWork", "ServerWorkJson"], action="server.resize"):
     """Another flavor, a larger root disk, or both. A running server is shut down and started again."""
 
     flavor: str = ""
@@ -38,14 +39,14 @@ class ShelveServer(InProject["ServerWork"], action="server.shelve"):
     """Stop it and mark it as put away. It keeps its place, and a start brings it back."""
 
 
-class RenameServer(InProject["ServerWork"], action="server.rename"):
+class RenameServer(InProject["ServerWork", "ServerWorkJson"], action="server.rename"):
     """Here at once, and in its pool by the task. The guest keeps its host name."""
 
     new_name: str
     any_name: bool = False
 
 
-class RebuildServer(InProject["ServerWork"], action="server.rebuild"):
+class RebuildServer(InProject["ServerWork", "ServerWorkJson"], action="server.rebuild"):
     """Replace its root and ephemeral disks. What the request leaves out stays, as do its id, addresses and volumes."""
 
     image: str = ""
@@ -56,35 +57,35 @@ class RebuildServer(InProject["ServerWork"], action="server.rebuild"):
     notes: ServerNotes = deferred(lambda: ServerNotes())
 
 
-class RescueServer(InProject["ServerWork"], action="server.rescue"):
+class RescueServer(InProject["ServerWork", "ServerWorkJson"], action="server.rescue"):
     """Boot it from an image or ISO, by default its own, with its disks attached. `first_boot` is for that system alone."""
 
     image: str = ""
     first_boot: FirstBoot = deferred(lambda: FirstBoot())
 
 
-class UnrescueServer(InProject["ServerWork"], action="server.unrescue"):
+class UnrescueServer(InProject["ServerWork", "ServerWorkJson"], action="server.unrescue"):
     """Delete the rescue system, and boot from the root disk again."""
 
 
-class EjectIso(InProject["ServerWork"], action="server.eject"):
+class EjectIso(InProject["ServerWork", "ServerWorkJson"], action="server.eject"):
     """Eject a server's ISO after an installation."""
 
 
-class ChangeHardware(InProject["ServerWork"], action="server.hardware"):
+class ChangeHardware(InProject["ServerWork", "ServerWorkJson"], action="server.hardware"):
     """Change a stopped server's virtual hardware. What `hardware` leaves empty stays."""
 
     hardware: VirtualHardware = deferred(lambda: PLAIN)
 
 
-class UpdateSecureBoot(InProject[tuple[str, ...]], action="server.update-secure-boot"):
+class UpdateSecureBoot(InProject[tuple[str, ...], "SecureBootUpdateJson"], action="server.update-secure-boot"):
     """Add Microsoft's certificates of 2023 to a stopped server's keys. The answer names those that were missing."""
 
     tpm_prepared: bool = False
     """The caller knows that secrets which are sealed to the server's TPM will no longer open."""
 
 
-class ChangeCd(InProject["ServerWork"], action="server.cd"):
+class ChangeCd(InProject["ServerWork", "ServerWorkJson"], action="server.cd"):
     """Put an ISO into the first CD drive, or with `drivers` the second. Without an image, empty that drive."""
 
     image: str = ""

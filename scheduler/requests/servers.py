@@ -9,6 +9,15 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, Resource, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import (
+        ConsoleJson,
+        GroupListJson,
+        OneGroupJson,
+        OneServerJson,
+        PlacementJson,
+        ServerListJson,
+        ServerWorkJson,
+    )
     from scheduler.answers.servers import GroupDetails, PlacementReport, Preview, ServerDetails, ServerWork
     from scheduler.drivers.hypervisor import PowerAction
     from scheduler.lifecycle.clones.request import NewClone
@@ -22,7 +31,7 @@ if TYPE_CHECKING:
     from scheduler.records.types import GroupRecord, SnapshotRecord
 
 
-class CreateServer(Request["ServerWork"], action="server.create"):
+class CreateServer(Request["ServerWork", "ServerWorkJson"], action="server.create"):
     """A server. Who repeats the request with the same `wanted.id` gets the same server and task."""
 
     wanted: NewServer
@@ -32,7 +41,7 @@ class CreateServer(Request["ServerWork"], action="server.create"):
         return Resource("server", self.wanted.name, self.wanted.project)
 
 
-class ExplainPlacement(Request["PlacementReport"], action="server.place"):
+class ExplainPlacement(Request["PlacementReport", "PlacementJson"], action="server.place"):
     """Where such a server would go, and why not elsewhere. Nothing is claimed."""
 
     wanted: NewServer
@@ -42,13 +51,13 @@ class ExplainPlacement(Request["PlacementReport"], action="server.place"):
         return Resource("server", self.wanted.name, self.wanted.project)
 
 
-class AdoptServer(InProject["ServerWork"], action="server.adopt"):
+class AdoptServer(InProject["ServerWork", "ServerWorkJson"], action="server.adopt"):
     """Take over a VM that is in a pool, by its uuid or name there."""
 
     vm: str
 
 
-class ListServers(Request["tuple[ServerDetails, ...]"], action="server.list"):
+class ListServers(Request["tuple[ServerDetails, ...]", "ServerListJson"], action="server.list"):
     """All servers, or those of a project, in a zone, in a state, or with all of some tags."""
 
     project: str = ""
@@ -65,18 +74,18 @@ class SummarizeServers(Request["tuple[ServerSummary, ...]"], action="server.summ
     id: str = ""
 
 
-class ShowServer(Request["tuple[ServerDetails, tuple[SnapshotRecord, ...]]"], action="server.show"):
+class ShowServer(Request["tuple[ServerDetails, tuple[SnapshotRecord, ...]]", "OneServerJson"], action="server.show"):
     """Show a server with its snapshots."""
 
     name: str
     project: str = ""
 
 
-class FindConsole(InProject[str], action="server.console", reads=True):
+class FindConsole(InProject[str, "ConsoleJson"], action="server.console", reads=True):
     """The URL of its console."""
 
 
-class DeleteServer(InProject["ServerWork"], action="server.delete"):
+class DeleteServer(InProject["ServerWork", "ServerWorkJson"], action="server.delete"):
     """Whatever is being done with it is given up first."""
 
     keep_volumes: tuple[str, ...] = field(default=(), kw_only=True)
@@ -100,7 +109,7 @@ class LockServer(InProject[None], action="server.lock"):
     reason: str = ""
 
 
-class SwitchServer(InProject["ServerWork"], action="server.power"):
+class SwitchServer(InProject["ServerWork", "ServerWorkJson"], action="server.power"):
     """Start, stop, reboot, pause, suspend, resume."""
 
     power: PowerAction
@@ -108,7 +117,7 @@ class SwitchServer(InProject["ServerWork"], action="server.power"):
     """Cut the power of a guest that does not shut down or reboot in time, instead of failing."""
 
 
-class MigrateServer(InProject["ServerWork"], action="server.migrate"):
+class MigrateServer(InProject["ServerWork", "ServerWorkJson"], action="server.migrate"):
     """To a host, into a zone, or anywhere else than it is.
 
     `storage` is `ring` or `local`. It converts the server's own disks, and its volumes that are local or on the ring.
@@ -119,20 +128,20 @@ class MigrateServer(InProject["ServerWork"], action="server.migrate"):
     storage: str = ""
 
 
-class SnapshotServer(InProject["ServerWork"], action="server.snapshot"):
+class SnapshotServer(InProject["ServerWork", "ServerWorkJson"], action="server.snapshot"):
     snapshot: str
     id: str = field(default="", kw_only=True)
 
 
-class DeleteServerSnapshot(InProject["ServerWork"], action="server.snapshot-delete"):
+class DeleteServerSnapshot(InProject["ServerWork", "ServerWorkJson"], action="server.snapshot-delete"):
     snapshot: str
 
 
-class RevertServer(InProject["ServerWork"], action="server.revert"):
+class RevertServer(InProject["ServerWork", "ServerWorkJson"], action="server.revert"):
     snapshot: str
 
 
-class CreateGroup(InProject["GroupRecord"], action="group.create"):
+class CreateGroup(InProject["GroupRecord", "OneGroupJson"], action="group.create"):
     """Create a server group."""
 
     policy: str = deferred(lambda: Policy.ANTI_AFFINITY.value)
@@ -141,7 +150,7 @@ class CreateGroup(InProject["GroupRecord"], action="group.create"):
     """See `scheduler.transactions.display_names`."""
 
 
-class ListGroups(Request["tuple[GroupDetails, ...]"], action="group.list"):
+class ListGroups(Request["tuple[GroupDetails, ...]", "GroupListJson"], action="group.list"):
     """List all server groups, or those of a project."""
 
     project: str = ""
@@ -152,7 +161,7 @@ class DeleteGroup(InProject["GroupRecord"], action="group.delete"):
     """Delete an empty server group."""
 
 
-class AdoptVm(InProject["ServerWork"], action="server.adopt-vm"):
+class AdoptVm(InProject["ServerWork", "ServerWorkJson"], action="server.adopt-vm"):
     """A VM of a pool as a new server, with its disks and NICs. `name` may be empty. `addresses` are the guest's, where it
     reports none; `security_groups` are for its NICs on networks that have them."""
 
@@ -162,13 +171,13 @@ class AdoptVm(InProject["ServerWork"], action="server.adopt-vm"):
     security_groups: tuple[str, ...] = ()
 
 
-class DisownServer(InProject["ServerWork"], action="server.disown"):
+class DisownServer(InProject["ServerWork", "ServerWorkJson"], action="server.disown"):
     """Forget a server and its volumes, and leave the VM as it is. One with addresses needs `release_addresses`."""
 
     release_addresses: bool = False
 
 
-class CloneServer(InProject["ServerWork"], action="server.clone"):
+class CloneServer(InProject["ServerWork", "ServerWorkJson"], action="server.clone"):
     """An independent copy of the server `name`, in its project and pool. The answer has the copy."""
 
     wanted: NewClone

@@ -8,14 +8,15 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject
+from scheduler.requests.base import AnswerJson, InProject
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.stacks import PlanJson
     from scheduler.answers.stack_plans import StackPlan
     from scheduler.records.applications.stack_source import StackSource
 
 
-class PlanStack(InProject["StackPlan"], action="stack.plan", reads=True):
+class PlanStack(InProject["StackPlan", AnswerJson["PlanJson"]], action="stack.plan", reads=True):
     """What `UpdateStack` would do. If there is no such stack, or with `is_new`, what `CreateStack` would."""
 
     source: StackSource = field(repr=False)
@@ -26,5 +27,5 @@ class PlanStack(InProject["StackPlan"], action="stack.plan", reads=True):
     with_properties: bool = False
 
 
-class PlanStackDeletion(InProject["StackPlan"], action="stack.plan-deletion", reads=True):
+class PlanStackDeletion(InProject["StackPlan", AnswerJson["PlanJson"]], action="stack.plan-deletion", reads=True):
     """What `DeleteStack` would do."""

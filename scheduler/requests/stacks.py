@@ -8,11 +8,12 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Final
 
-from scheduler.requests.base import InProject, Request
+from scheduler.requests.base import AnswerJson, InProject, Request
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from scheduler.answers.as_json.stacks import StackDetailsJson, StackEventJson, StackJson, StackResourceJson
     from scheduler.answers.scaling_stacks import ScalingStack
     from scheduler.answers.stacks import (
         StackDetails,
@@ -32,7 +33,7 @@ def has_consent(path: str, consent: Iterable[str]) -> bool:
     return any(f"{path}/".startswith(f"{each}/") for each in consent)
 
 
-class CreateStack(InProject["StackSummary"], action="stack.create"):
+class CreateStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.create"):
     """`timeout_s` 0 is an hour. `api_url` begins the signal URLs: `https://HOST:PORT/orchestration`."""
 
     source: StackSource = field(repr=False)
@@ -43,7 +44,7 @@ class CreateStack(InProject["StackSummary"], action="stack.create"):
     id: str = field(default="", kw_only=True)
 
 
-class UpdateStack(InProject["StackSummary"], action="stack.update"):
+class UpdateStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.update"):
     """Replaces a creation or update that is in progress. None keeps a setting.
 
     patch          lay `source` over the stack's present one, without the parameters in `clear_parameters`
@@ -64,11 +65,11 @@ class UpdateStack(InProject["StackSummary"], action="stack.update"):
     api_url: str = ""
 
 
-class DeleteStack(InProject["StackSummary"], action="stack.delete"):
+class DeleteStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.delete"):
     """Delete a stack in any state, with all that it has created."""
 
 
-class CancelStack(InProject["StackSummary"], action="stack.cancel"):
+class CancelStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.cancel"):
     """Stop the operation in progress. Only a creation or an update can be rolled back.
 
     Without a rollback, the steps that are under way finish. A second such request stops those too.
@@ -77,19 +78,19 @@ class CancelStack(InProject["StackSummary"], action="stack.cancel"):
     roll_back: bool = True
 
 
-class CheckStack(InProject["StackSummary"], action="stack.check"):
+class CheckStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.check"):
     """Resources that were changed outside the stack become `CHECK_FAILED`. The next update repairs them."""
 
 
-class SuspendStack(InProject["StackSummary"], action="stack.suspend"):
+class SuspendStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.suspend"):
     """Suspend the stack's servers and alarms."""
 
 
-class ResumeStack(InProject["StackSummary"], action="stack.resume"):
+class ResumeStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.resume"):
     """Undo `SuspendStack`."""
 
 
-class ListStacks(Request["tuple[StackSummary, ...]"], action="stack.list"):
+class ListStacks(Request["tuple[StackSummary, ...]", AnswerJson["list[StackJson]"]], action="stack.list"):
     """List all stacks, or those of a project, by name."""
 
     project: str = ""
@@ -103,14 +104,14 @@ class ListScalingStacks(Request["tuple[ScalingStack, ...]"], action="stack.scali
     project: str = ""
 
 
-class FindStack(Request["StackSummary"], action="stack.state-show"):
+class FindStack(Request["StackSummary", AnswerJson["StackJson"]], action="stack.state-show"):
     """The cheap way to poll a stack: it loads no template."""
 
     name: str
     project: str = ""
 
 
-class ShowStack(Request["StackDetails"], action="stack.show"):
+class ShowStack(Request["StackDetails", AnswerJson["StackDetailsJson"]], action="stack.show"):
     """Without `resolve_outputs`, outputs have only their keys and descriptions. With `output`, all others do."""
 
     name: str
@@ -126,7 +127,9 @@ class ShowStackDocuments(Request["StackDocuments"], action="stack.template-show"
     project: str = ""
 
 
-class ListStackResources(Request["tuple[StackResource, ...]"], action="stack.resource-list"):
+class ListStackResources(
+    Request["tuple[StackResource, ...]", AnswerJson["list[StackResourceJson]"]], action="stack.resource-list"
+):
     """`with_attributes` reads each resource from the cloud."""
 
     name: str
@@ -144,7 +147,9 @@ class ShowStackResource(Request["StackResource"], action="stack.resource-show"):
     with_attributes: tuple[str, ...] = ()
 
 
-class ListStackEvents(Request["tuple[StackEventRecord, ...]"], action="stack.event-list"):
+class ListStackEvents(
+    Request["tuple[StackEventRecord, ...]", AnswerJson["list[StackEventJson]"]], action="stack.event-list"
+):
     """The events that follow the one whose id is `marker`, in the chosen order. `limit` 0 gives all."""
 
     name: str

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.storage import OneVolumeTypeJson, StorageListJson, VolumeTypeListJson
     from scheduler.answers.storage import DefaultStorage, StorageDetails, VolumeTypeDetails
     from scheduler.drivers.storage import DriveChange, DriveProgress, StorageChange, StorageOutcome, StorageSpec
     from scheduler.pools.safety.ring import RingHealth
@@ -61,7 +62,7 @@ class ShowDriveProgress(Request["DriveProgress"], action="storage.replace-show")
     """Answer only after a moment, unless it is done."""
 
 
-class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):
+class SetVolumeType(Request["VolumeTypeDetails", "OneVolumeTypeJson"], action="volume-type.set"):
     """A type of these SRs (names or uuids) and of all SRs with one of these tags. With `existing` it replaces what a type is
     made of, unless only limits, extra specs or a description are given; its volumes stay where they are. `everywhere`
     means all SRs that there are now.
@@ -83,7 +84,7 @@ class SetVolumeType(Request["VolumeTypeDetails"], action="volume-type.set"):
     """Those that change; None removes one."""
 
 
-class ListVolumeTypes(Request["tuple[VolumeTypeDetails, ...]"], action="volume-type.list"):
+class ListVolumeTypes(Request["tuple[VolumeTypeDetails, ...]", "VolumeTypeListJson"], action="volume-type.list"):
     """List all volume types."""
 
 
@@ -93,7 +94,7 @@ class DeleteVolumeType(Request["VolumeTypeRecord"], action="volume-type.delete")
     name: str
 
 
-class ListStorage(Request["tuple[StorageDetails, ...]"], action="storage.list"):
+class ListStorage(Request["tuple[StorageDetails, ...]", "StorageListJson"], action="storage.list"):
     """The SRs of all pools."""
 
 

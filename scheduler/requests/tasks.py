@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.tasks import OneTaskJson, TaskListJson
     from scheduler.answers.projects import HistoryEntry
     from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord
 
 
-class WaitForTask(Request["TaskRecord"], action="task.show"):
+class WaitForTask(Request["TaskRecord", "OneTaskJson"], action="task.show"):
     """The task as soon as it has ended, or as it is after `within_s`."""
 
     task_id: int
@@ -19,7 +20,7 @@ class WaitForTask(Request["TaskRecord"], action="task.show"):
     project: str = ""
 
 
-class ListTasks(Request["tuple[TaskRecord, ...]"], action="task.list"):
+class ListTasks(Request["tuple[TaskRecord, ...]", "TaskListJson"], action="task.list"):
     """Open tasks; with `ended` all."""
 
     ended: bool = False
@@ -27,13 +28,13 @@ class ListTasks(Request["tuple[TaskRecord, ...]"], action="task.list"):
     subject: str = ""
 
 
-class RunTask(Request["TaskRecord"], action="task.run"):
+class RunTask(Request["TaskRecord", "OneTaskJson"], action="task.run"):
     """Continue a task that is held because it may have run already. For administrators."""
 
     task_id: int
 
 
-class DropTask(Request["TaskRecord"], action="task.drop"):
+class DropTask(Request["TaskRecord", "OneTaskJson"], action="task.drop"):
     """End a held task without changing any pool. For administrators."""
 
     task_id: int

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING
 from scheduler.requests.base import InProject, Request, deferred
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.storage import OneVolumeJson, VolumeListJson, VolumeWorkJson
     from scheduler.answers.storage import Message, VolumeDetails, VolumeWork
     from scheduler.lifecycle.servers.labels import Labels
     from scheduler.lifecycle.volumes.volume_operations import Notes
     from scheduler.records.types import SnapshotRecord
 
 
-class CreateVolume(InProject["VolumeWork"], action="volume.create"):
+class CreateVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.create"):
     """A volume. Who repeats the request with the same `id` gets the same volume and task.
 
     size_bytes   0: as large as the image or the source
@@ -44,7 +45,7 @@ class CreateVolume(InProject["VolumeWork"], action="volume.create"):
     bootable: bool = False
 
 
-class ListVolumes(Request["tuple[VolumeDetails, ...]"], action="volume.list"):
+class ListVolumes(Request["tuple[VolumeDetails, ...]", "VolumeListJson"], action="volume.list"):
     """All volumes, or those of a project or in a zone."""
 
     project: str = ""
@@ -53,7 +54,7 @@ class ListVolumes(Request["tuple[VolumeDetails, ...]"], action="volume.list"):
     """Asks for only the volume that has or is taking the snapshot of this id."""
 
 
-class ShowVolume(Request["VolumeDetails"], action="volume.show"):
+class ShowVolume(Request["VolumeDetails", "OneVolumeJson"], action="volume.show"):
     name: str
     project: str = ""
 
@@ -81,13 +82,13 @@ class SetVolumeSnapshot(InProject["SnapshotRecord"], action="volume.snapshot-set
     notes: Notes
 
 
-class AdoptVolume(InProject["VolumeWork"], action="volume.adopt"):
+class AdoptVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.adopt"):
     """Take over a disk that is in a pool, by its uuid or name there."""
 
     disk: str
 
 
-class AttachVolume(InProject["VolumeWork"], action="volume.attach"):
+class AttachVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.attach"):
     """Into a server of the same project."""
 
     server: str
@@ -108,17 +109,17 @@ class SetAttachment(InProject[None], action="volume.attachment-set"):
     delete_with_server: bool
 
 
-class DetachVolume(InProject["VolumeWork"], action="volume.detach"):
+class DetachVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.detach"):
     """Out of the server that has it."""
 
 
-class ExtendVolume(InProject["VolumeWork"], action="volume.extend"):
+class ExtendVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.extend"):
     """Grow it. An attached one grows only in a pool with `Traits.grows_attached_disks`."""
 
     size_bytes: int
 
 
-class MoveVolume(InProject["VolumeWork"], action="volume.move"):
+class MoveVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.move"):
     """A detached one, to storage that meets all that is named, in any pool. `type` is its new type; None keeps it.
 
     `storage` is `ring` or `local`. That also converts an attached one, by a migration of its server, which `zone` is for.
@@ -134,17 +135,17 @@ class MoveVolume(InProject["VolumeWork"], action="volume.move"):
     """With `never`, only its type changes. That is refused unless its storage has the new type."""
 
 
-class SnapshotVolume(InProject["VolumeWork"], action="volume.snapshot"):
+class SnapshotVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.snapshot"):
     snapshot: str
     notes: Notes | None = None
     id: str = field(default="", kw_only=True)
 
 
-class DeleteVolumeSnapshot(InProject["VolumeWork"], action="volume.snapshot-delete"):
+class DeleteVolumeSnapshot(InProject["VolumeWork", "VolumeWorkJson"], action="volume.snapshot-delete"):
     snapshot: str
 
 
-class DeleteVolume(InProject["VolumeWork"], action="volume.delete"):
+class DeleteVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.delete"):
     """Without `with_snapshots`, only one that has none."""
 
     with_snapshots: bool = True

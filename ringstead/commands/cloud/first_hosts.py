@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import json
 import sys
-import threading
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -18,6 +16,7 @@ from ringstead.commands.cloud.client import Controller
 from ringstead.errors import RingsteadError
 from ringstead.one_machine.hosts.folder import SHARED_INSIDE, HostsFolder
 from ringstead.one_machine.layout import DataDirectory, Shape, is_simulated, load_shape
+from ringstead_common.waiting import polls
 from scheduler.answers.pools import PoolDetails
 from scheduler.drivers.replication import COPIES, RING_SR
 from scheduler.drivers.storage import StorageKind, StorageSpec
@@ -35,15 +34,14 @@ RING_FORMAT: Final = 4
 
 
 def _await_hosts(controller: Controller, count: int) -> PoolDetails:
-    """The pool, once all its hosts answer. Raises RingsteadError."""
-    deadline = time.monotonic() + WAIT_S
-    while time.monotonic() < deadline:
+    """Wait until `count` hosts of the cluster's own pool answer, and return that pool. Raises RingsteadError."""
+    for _ in polls(WAIT_S, POLL_S):
         for pool in controller.send(ListPools(), typed=True):
             if is_own_nodes(pool.record.url) and pool.inventory is not None:
-                placed = {host.id for host in controller.send(ListHosts(), typed=True)}
-                if sum(host.live and host.uuid in placed for host in pool.inventory.hosts) >= count:
+                known_ids = {host.id for host in controller.send(ListHosts(), typed=True)}
+                ready = [host for host in pool.inventory.hosts if host.live and host.uuid in known_ids]
+                if len(ready) >= count:
                     return pool
-        threading.Event().wait(POLL_S)
     raise RingsteadError(f"not all hosts answer after {WAIT_S:.0f} s; logs/controller.log says why")
 
 
@@ -57,19 +55,19 @@ def _await_ring(controller: Controller, directory: DataDirectory, pool: PoolDeta
         with suppress(DeviceError, OSError):  # `status` reports such a device
             if format_of(device) < RING_FORMAT:
                 return []
-    deadline = time.monotonic() + RING_WAIT_S
-    while time.monotonic() < deadline:
-        srs = [sr for each in controller.send(ListPools(), typed=True) if each.inventory for sr in each.inventory.srs]
-        if any(sr.uuid == RING_SR and len(sr.hosts) == len(hosts) for sr in srs):
-            return []
-        threading.Event().wait(POLL_S)
+    for _ in polls(RING_WAIT_S, POLL_S):
+        for each in controller.send(ListPools(), typed=True):
+            srs = each.inventory.srs if each.inventory else ()
+            if any(sr.uuid == RING_SR and len(sr.hosts) == len(hosts) for sr in srs):
+                return []
     return ["the storage `ring` is not ready yet; `ringstead status` says why"]
 
 
 def _add_shared_storage(controller: Controller, folder: HostsFolder, pool: PoolDetails) -> None:
-    """Only once, so that the operator can remove it."""
+    """Give the hosts the storage `shared`. A file records that it was done, so that the operator can remove it."""
     assert pool.inventory is not None
-    if folder.is_session or (added := folder.path / "shared.added").exists():
+    added = folder.path / "shared.added"
+    if folder.is_session or added.exists():
         return
     if not any(sr.name == "shared" for sr in pool.inventory.srs):
         controller.send(AddStorage(StorageSpec("shared", StorageKind.SHARED, path=str(SHARED_INSIDE))), typed=True)
@@ -77,7 +75,7 @@ def _add_shared_storage(controller: Controller, folder: HostsFolder, pool: PoolD
 
 
 def _remove_simulated(controller: Controller, shape: Shape) -> list[str]:
-    """The names of the pools that stay, because they hold something. They take no new servers."""
+    """Remove the simulated pools. Those that hold something stay, with their hosts disabled; return their names."""
     staying = []
     for pool in controller.send(ListPools(), typed=True):
         if is_simulated(shape, pool.record.url):
@@ -92,15 +90,16 @@ def _remove_simulated(controller: Controller, shape: Shape) -> list[str]:
 
 
 def prepare(data: Path) -> dict[str, object]:
-    """What the program prints. Raises RingsteadError."""
-    controller, folder = Controller(data, None), HostsFolder(data)
+    """Get the hosts ready, and return what the program prints. Raises RingsteadError."""
+    controller = Controller(data, None)
+    folder = HostsFolder(data)
     pool = _await_hosts(controller, len(folder.numbers))
     assert pool.inventory is not None
     _add_shared_storage(controller, folder, pool)
     staying = _remove_simulated(controller, load_shape(DataDirectory(data)))
-    notes = [f"the simulated pools {', '.join(staying)} stay until their servers and volumes are deleted"] * bool(
-        staying
-    )
+    notes = []
+    if staying:
+        notes.append(f"the simulated pools {', '.join(staying)} stay until their servers and volumes are deleted")
     notes += _await_ring(controller, DataDirectory(data), pool)
     if any(host.hypervisor == "emulation" for host in pool.inventory.hosts):
         notes.append("KVM cannot be used here, so guests are emulated, which is slow")

@@ -18,7 +18,7 @@ Decorator = Callable[[Any], Any]
 
 
 def combined(*decorators: Decorator) -> Callable[[F], F]:
-    """Several options as one decorator. The help lists them in this order."""
+    """Return one decorator that applies several. The help lists their options in this order."""
 
     def add(function: F) -> F:
         for decorator in reversed(decorators):
@@ -29,7 +29,7 @@ def combined(*decorators: Decorator) -> Callable[[F], F]:
 
 
 def cloud_command(function: F) -> F:
-    """`--data`, `--config`, `--json` for a command on servers and what belongs to them."""
+    """Add `--data`, `--config` and `--json` to a command, and turn its RequestError into a UsageError."""
 
     @wraps(function)
     def command(*arguments: Any, **options: Any) -> Any:
@@ -46,13 +46,14 @@ def wait_option(function: F) -> F:
 
 
 def project_option(function: F) -> F:
+    """Add `--project NAME` for a request that can be about all projects. Without the option, it is None."""
     return click.option(
         "--project", envvar="RINGSTEAD_PROJECT", metavar="NAME", help="The project.  [default, or $RINGSTEAD_PROJECT]"
     )(function)
 
 
 def owner_option(function: F) -> F:
-    """`--project NAME` for a request that needs a project. Operators are logged in to the service's default project."""
+    """Add `--project NAME` for a request that needs a project. Without the option, it is the default project."""
     return click.option(
         "--project",
         envvar="RINGSTEAD_PROJECT",
@@ -67,20 +68,22 @@ def _owner(_context: click.Context, _option: click.Parameter, project: str | Non
 
 
 def given(**options: Any) -> dict[str, Any]:
-    """Options as fields of a request. Those that were left out are dropped, so that the request's defaults apply."""
+    """Return the options that are not None, as fields of a request. For the others, the request's defaults apply."""
     return {name: value for name, value in options.items() if value is not None}
 
 
 def filled(**fields: Any) -> dict[str, Any]:
-    """The fields that are not empty. The defaults of their class must be empty too."""
+    """Return the fields that are not empty. The defaults of their class must be empty too."""
     return {name: value for name, value in fields.items() if value}
 
 
 def disk_size(size_bytes: int | None) -> int:
-    """A size option as a request has it. There 0 means "not given", so a size of 0 is refused here. RequestError."""
+    """Return a size option as a request has it, where 0 means "not given". So a given 0 raises RequestError."""
     from scheduler.drivers.limits import check_disk_bytes
 
-    return 0 if size_bytes is None else size_bytes or check_disk_bytes(0)
+    if size_bytes == 0:
+        check_disk_bytes(size_bytes)
+    return size_bytes or 0
 
 
 def storage_option(function: F) -> F:

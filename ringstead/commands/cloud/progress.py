@@ -23,14 +23,16 @@ class Progress:
 
     quiet          show no line, as with `--json`. Notes are still printed
     fit            escape the line's control characters, and cut it to the terminal's width
+    timed          on a terminal, the seconds since the beginning follow the line
     on_interrupt   the note for Ctrl-C, which should say whether the work goes on
     """
 
-    def __init__(self, *, quiet: bool = False, fit: bool = False, on_interrupt: str = "") -> None:
+    def __init__(self, *, quiet: bool = False, fit: bool = False, timed: bool = True, on_interrupt: str = "") -> None:
         self.began = time.monotonic()
         self.on_interrupt = on_interrupt
         self._quiet = quiet
         self._fit = fit
+        self._timed = timed
         self._shown = ""
         self._noted: set[tuple[str, str]] = set()
 
@@ -48,7 +50,7 @@ class Progress:
         return sys.stderr.isatty()
 
     def show(self, line: str) -> None:
-        """Replace the line. On a terminal, the seconds since the beginning follow it."""
+        """Replace the line. Outside a terminal, print it if it differs from the last one."""
         if self._quiet:
             return
         if self._fit:
@@ -56,8 +58,10 @@ class Progress:
         if self.is_on_terminal:
             if self._fit:
                 line = line[: shutil.get_terminal_size().columns - _SECONDS_WIDTH]
-            elapsed_s = time.monotonic() - self.began
-            click.echo(f"{_ERASE_LINE}{line}  {elapsed_s:.0f} s", nl=False, err=True)
+            if self._timed:
+                line += f"  {time.monotonic() - self.began:.0f} s"
+            if line != self._shown:
+                click.echo(_ERASE_LINE + line, nl=False, err=True)
         elif line != self._shown:
             click.echo(line, err=True)
         self._shown = line
@@ -83,3 +87,4 @@ class Progress:
         """Erase the line from a terminal."""
         if self._shown and self.is_on_terminal:
             click.echo(_ERASE_LINE, nl=False, err=True)
+            self._shown = ""

@@ -3,47 +3,48 @@
 Each command passes its options to the request's fields of the same names. A command that needs several requests or
 follows a task is an ordinary function with `pass_session`.
 
-Invariant: these commands print from the answer's JSON. Typed answers take several times as long to import.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
 
 import click
 
 from ringstead.commands.cloud import database_parts
-from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import Decorator, combined, filled, given, owner_option, project_option
-from ringstead.commands.cloud.printing import Columns, note_if_empty, rows_of, show_pairs
+from ringstead.commands.cloud.printing import ColumnsOf, note_if_empty, print_items, show_pairs
 from ringstead.commands.cloud.session import Session, pass_session
 from scheduler.records.kinds import BY_NAME
 from scheduler.requests.base import Request
 
-RequestClass = Callable[..., Request[Any]]
+J = TypeVar("J")
+"""The JSON of a request's answer."""
+R = TypeVar("R", bound=Mapping[str, object])
+"""The JSON of one resource."""
 Fields = dict[str, Any]
 Pairs = Sequence[tuple[str, object]]
 
 
 def list_command(
     group: click.Group,
-    request: RequestClass,
+    request: Callable[..., Request[Any, J]],
     help_text: str,
-    columns: Columns,
+    pick: Callable[[J], list[R]],
+    columns: ColumnsOf[R],
     *,
     options: Sequence[Decorator] = (project_option,),
     right: Sequence[str] = (),
     optional: Sequence[str] = (),
-    convert: Callable[[list[Fields]], list[Fields]] = list,
-    footer: Callable[[list[Fields]], None] = note_if_empty,
+    footer: Callable[[list[R]], None] = note_if_empty,
 ) -> click.Command:
-    """Add `list` to a group.
+    """Add the command `list` to a group.
 
+    pick       returns the resources to print from the controller's answer, also for `--json`
     right      the columns that hold numbers
     optional   the columns that a narrow terminal leaves out, the least important first
-    convert    turns the controller's list into the one to print, also with `--json`
     footer     prints below the table
     """
 
@@ -51,53 +52,56 @@ def list_command(
     @combined(*options, pass_session)
     def command(session: Session, **where: Any) -> None:
         asked = request(**filled(**where))
-        found = convert(_content(session.send(asked)))
+        resources = pick(session.send(asked))
         if session.as_json:
-            click.echo(json.dumps(found))
-        else:
-            narrow_table(list(columns), rows_of(found, columns), optional, right=right)
-            footer(found)
-            _note_parts(session, asked, found)
+            click.echo(json.dumps(resources))
+            return
+        print_items(resources, columns, right=right, optional=optional)
+        footer(resources)
+        _note_database_parts(session, asked, resources)
 
     return command
 
 
-def _note_parts(session: Session, asked: Request[Any], items: Sequence[Fields]) -> None:
-    if asked.action.partition(".")[0] in database_parts.KINDS:
-        database_parts.note_parts(session, items)
+def _note_database_parts(session: Session, asked: Request[Any], resources: Sequence[Mapping[str, object]]) -> None:
+    """Print which resources belong to databases, if the request is about a kind that can."""
+    kind = asked.action.partition(".")[0]
+    if kind in database_parts.KINDS:
+        database_parts.note_parts(session, resources)
 
 
-def no_footer(_: list[Fields]) -> None:
-    """No footer, for a list that prints only its table."""
+def no_footer(_: Sequence[object]) -> None:
+    """Print nothing. It is the footer of a list that has only its table."""
 
 
 def show_command(
     group: click.Group,
-    request: RequestClass,
+    request: Callable[..., Request[Any, J]],
+    pick: Callable[[J], R],
     *,
     options: Sequence[Decorator] = (project_option,),
-    footer: Callable[[Fields], None] | None = None,
+    footer: Callable[[R], None] | None = None,
     whole_answer: bool = False,
-) -> Callable[[Callable[[Fields], Pairs]], click.Command]:
-    """Add `show NAME` to a group. The decorated function returns a resource's lines, and its docstring is the help.
+) -> Callable[[Callable[[R], Pairs]], click.Command]:
+    """Add the command `show NAME` to a group. The decorated function returns a resource's lines; its docstring is the help.
 
-    `--json` prints the resource, or with `whole_answer` the object that holds it.
+    `pick` returns the resource from the controller's answer. `--json` prints that, or with `whole_answer` the answer.
     """
 
-    def add(lines: Callable[[Fields], Pairs]) -> click.Command:
+    def add(lines: Callable[[R], Pairs]) -> click.Command:
         @group.command(name="show", help=lines.__doc__)
         @combined(click.argument("name"), *options, pass_session)
         def command(session: Session, **which: Any) -> None:
             asked = request(**given(**which))
             answer = session.send(asked)
-            found = _content(answer)
+            resource = pick(answer)
             if session.as_json:
-                click.echo(json.dumps(answer if whole_answer else found))
+                click.echo(json.dumps(answer if whole_answer else resource))
                 return
-            show_pairs(lines(found))
+            show_pairs(lines(resource))
             if footer:
-                footer(found)
-            _note_parts(session, asked, [found])
+                footer(resource)
+            _note_database_parts(session, asked, [resource])
 
         return command
 
@@ -106,7 +110,7 @@ def show_command(
 
 def delete_command(
     group: click.Group,
-    request: RequestClass,
+    request: Callable[..., Request[Any]],
     help_text: str,
     *,
     options: Sequence[Decorator] = (owner_option,),
@@ -123,8 +127,3 @@ def delete_command(
         session.say(session.send(asked), f"{kind.noun} {which['name']} is {done}")
 
     return command
-
-
-def _content(answer: Fields) -> Any:
-    """The resource or the list. It is an answer's first value, under its noun or under `answer`."""
-    return next(iter(answer.values()))

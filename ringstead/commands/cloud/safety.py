@@ -2,59 +2,94 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
 
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.output import zone_text
 from scheduler.drivers.replication import LostRange
 from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text, storage_answer
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.safety import CopyJson, SafetyJson
+    from scheduler.answers.as_json.servers import ServerJson
+    from scheduler.answers.as_json.storage import StorageJson, VolumeJson
+
 COLUMN: Final = "SURVIVES HOST"
 
 
-def safety_cell(thing: Mapping[str, Any]) -> str:
-    """Such as `no (local)` or `yes (n1, n2, n3 behind 40%)`; of a server, for its worst disk."""
+def safety_cell(thing: ServerJson | VolumeJson) -> str:
+    """Return whether a volume, or a server's worst disk, survives its host: `no (local)`, `yes (n1, n2, n3 behind 40%)`."""
     safety = thing.get("safety")
     if not safety:
         return ""
     if safety["survives_host"] is None:
         return "unknown"
-    places = [_place(copy) + f" {_state(copy)}" * (_state(copy) != "current") for copy in safety["copies"]]
-    state = [safety["state"]] * (safety["state"] not in ("safe", "degraded"))
-    return f"{ANSWERS[safety['survives_host']]} ({': '.join(filter(None, (*state, ', '.join(places))))})"
+    places = []
+    for copy in safety["copies"]:
+        state = _state(copy)
+        places.append(_place(copy) if state == "current" else f"{_place(copy)} {state}")
+    details = []
+    if safety["state"] not in ("safe", "degraded"):
+        details.append(safety["state"])
+    if places:
+        details.append(", ".join(places))
+    return f"{ANSWERS[safety['survives_host']]} ({': '.join(details)})"
 
 
-def storage_cell(sr: Mapping[str, Any]) -> str:
+def storage_cell(sr: StorageJson) -> str:
+    """Return whether disks on a storage repository survive the loss of a host."""
     return storage_answer(copies=sr.get("copies", 1), shared=sr["shared"], is_store=sr.get("is_store", False))
 
 
-def safety_pairs(thing: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    if not (safety := thing.get("safety")):
+def safety_pairs(safety: SafetyJson | None, disks: Sequence[SafetyJson] | None = None) -> Iterator[tuple[str, str]]:
+    """Yield the lines of `show` on the safety of a volume, or of a server's `disks`, of which `safety` is the worst."""
+    if not safety:
         return
-    disks = thing.get("disk_safety", [safety])
-    which = f"{safety['name']}: " * (len({disk["text"] for disk in disks}) > 1)
-    yield "survives host", f"{ANSWERS[safety['survives_host']]} ({which}{safety['text']})"
+    if disks is None:
+        disks = [safety]
+    text = safety["text"]
+    if len({disk["text"] for disk in disks}) > 1:
+        text = f"{safety['name']}: {text}"
+    yield "survives host", f"{ANSWERS[safety['survives_host']]} ({text})"
     for disk in disks:
-        name = f"{disk['name']}: " * (len(disks) > 1)
-        yield "damage", disk["damage"] and name + disk["damage"]
-        if lost := disk.get("lost"):
-            yield "lost", name + lost_text([LostRange(each["offset"], each["length"]) for each in lost])
-        for copy in disk["copies"]:
-            storage = copy["storage"] if copy["host"] else ""  # without a host, it is the place already
-            where = ", ".join(filter(None, (copy["zone"] and zone_text(copy["zone"]), storage)))
-            problem = f": {problems}" if (problems := _problems(copy)) else ""
-            yield "copy", f"{name}{_state(copy)} on {_place(copy)}{f' ({where})' * bool(where)}{problem}"
-        if disk["copies"]:
-            yield "last scrub", name + (when_text(disk["scrubbed_s"]) if disk["scrubbed_s"] else "never")
-        if disk["copies"] and "has_checksums" in disk:
-            text = checksums_text(
-                has_checksums=disk["has_checksums"], unverified_block_count=disk["unverified_block_count"]
-            )
-            yield "checksums", name + text
+        prefix = f"{disk['name']}: " if len(disks) > 1 else ""
+        for label, value in _disk_pairs(disk):
+            yield label, prefix + value
 
 
-def _problems(copy: Mapping[str, Any]) -> str:
+def _disk_pairs(disk: SafetyJson) -> Iterator[tuple[str, str]]:
+    """Yield the lines on one disk's damage, copies, last scrub and checksums."""
+    if disk["damage"]:
+        yield "damage", disk["damage"]
+    if lost := disk.get("lost"):
+        yield "lost", lost_text([LostRange(each["offset"], each["length"]) for each in lost])
+    if not disk["copies"]:
+        return
+    for copy in disk["copies"]:
+        yield "copy", _copy_text(copy)
+    yield "last scrub", when_text(disk["scrubbed_s"]) if disk["scrubbed_s"] else "never"
+    if "has_checksums" in disk:
+        unverified_count = disk["unverified_block_count"]
+        yield "checksums", checksums_text(has_checksums=disk["has_checksums"], unverified_block_count=unverified_count)
+
+
+def _copy_text(copy: CopyJson) -> str:
+    """Return a copy's state, place and problems, such as `current on n1 (z1, local)`."""
+    text = f"{_state(copy)} on {_place(copy)}"
+    details = []
+    if copy["zone"]:
+        details.append(zone_text(copy["zone"]))
+    if copy["host"] and copy["storage"]:  # without a host, the storage is the place already
+        details.append(copy["storage"])
+    if details:
+        text += f" ({', '.join(details)})"
+    if problems := _problems(copy):
+        text += f": {problems}"
+    return text
+
+
+def _problems(copy: CopyJson) -> str:
     return copy_problems(
         copy["problem"],
         is_full=copy.get("is_full", False),
@@ -64,10 +99,15 @@ def _problems(copy: Mapping[str, Any]) -> str:
     )
 
 
-def _place(copy: Mapping[str, Any]) -> str:
-    return str(copy["host"] or copy["storage"] or "an unknown host")
+def _place(copy: CopyJson) -> str:
+    return copy["host"] or copy["storage"] or "an unknown host"
 
 
-def _state(copy: Mapping[str, Any]) -> str:
-    state = "filling" if copy["incoming"] and copy["state"] in ("behind", "current") else str(copy["state"])
-    return state if copy["progress"] is None else f"{state} {int(copy['progress'] * 100)}%"
+def _state(copy: CopyJson) -> str:
+    """Return a copy's state, with the progress of its repair if it has one: `behind 40%`."""
+    state = copy["state"]
+    if copy["incoming"] and state in ("behind", "current"):
+        state = "filling"
+    if copy["progress"] is None:
+        return state
+    return f"{state} {int(copy['progress'] * 100)}%"

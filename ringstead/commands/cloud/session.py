@@ -6,11 +6,11 @@ Slow work comes back as a task. With `--wait` the command follows it; otherwise 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import wraps
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -19,28 +19,38 @@ from ringstead.commands.cloud.options import cloud_command, combined, owner_opti
 from ringstead.commands.cloud.printing import say
 from scheduler.requests.base import Request
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.tasks import AwaitedTaskJson
+
+
+WorkJson = Mapping[str, Any]
+"""The answer to a change of any kind of resource: that resource under its noun, and the number of its `task`, if any."""
+
 
 class Session(Controller):
     """The controller of one command, with that command's common options."""
 
     def __init__(self, data: Path, config: Path | None, *, as_json: bool, wait: bool) -> None:
         super().__init__(data, config)
-        self.data, self.config, self.as_json, self.wait = data, config, as_json, wait
+        self.data = data
+        self.config = config
+        self.as_json = as_json
+        self.wait = wait
 
     def say(self, answer: object, text: str) -> None:
         """Print `answer` with `--json`, and otherwise `text`."""
         say(answer, text, as_json=self.as_json)
 
-    def wait_for(self, task: int) -> dict[str, Any]:
-        """As `follow`. It shows no progress with `--json`."""
+    def wait_for(self, task: int) -> AwaitedTaskJson:
+        """Wait for a task like `follow`, and return it. With `--json` no progress is shown."""
         return self.follow(task, quiet=self.as_json)
 
-    def run(self, request: Request[Any], noun: str) -> None:
-        """Send a request that starts a task, and print the result."""
+    def run(self, request: Request[Any, WorkJson], noun: str) -> None:
+        """Send a request that starts a task, and print the result like `finish`."""
         self.finish(self.send(request), noun)
 
-    def finish(self, answer: dict[str, Any], noun: str, again: Callable[[], dict[str, Any]] | None = None) -> None:
-        """As the function `finish`, with this command's options."""
+    def finish(self, answer: WorkJson, noun: str, again: Callable[[], WorkJson] | None = None) -> None:
+        """Print the result of a request with the function `finish`, under this command's `--wait` and `--json`."""
         finish(self, answer, noun, wait=self.wait, as_json=self.as_json, again=again)
 
 
@@ -60,43 +70,48 @@ task_command = combined(owner_option, wait_option, pass_session)
 """Like `owner_command`, with `--wait`, for one that starts a task."""
 
 
-def _show_request(noun: str) -> Callable[[str], Request[Any]]:
-    """The request `ShowNOUN`, from the module `NOUNs`. A table of them would import all those modules."""
-    request: Callable[[str], Request[Any]] = getattr(
-        import_module(f"scheduler.requests.{noun}s"), f"Show{noun.title()}"
-    )
+def _show_request(noun: str) -> Callable[[str], Request[Any, WorkJson]]:
+    """Return the request class `ShowNOUN` from the module `NOUNs`. A table of them would import all those modules."""
+    module = import_module(f"scheduler.requests.{noun}s")
+    request: Callable[[str], Request[Any, WorkJson]] = getattr(module, f"Show{noun.title()}")
     return request
 
 
 def finish(
     controller: Controller,
-    answer: dict[str, Any],
+    answer: WorkJson,
     noun: str,
     *,
     wait: bool,
     as_json: bool,
-    again: Callable[[], dict[str, Any]] | None = None,
+    again: Callable[[], WorkJson] | None = None,
 ) -> None:
-    """Print what became of a request: at once, or once its task is done, and then as the thing (`noun`) is by then.
+    """Print the result of a request that changes a resource of the kind `noun`, such as `server`.
 
-    `again` asks for the thing anew where there is no request `ShowNOUN`.
+    With `wait`, it follows the request's task, and prints the resource as it is afterwards. `again` fetches the
+    resource where there is no request `ShowNOUN`. Without `wait`, it prints the task's number.
     """
-    task = answer.get("task")
+    task_id = answer.get("task")
     if "deletes" in answer:
         click.echo(answer["deletes"], err=True)
-        if wait:
-            state = controller.follow(int(answer["task"]), quiet=as_json)
-            answer, task = {**answer, noun: {**answer[noun], "state": "deleted"}, "task": state}, None
-    if wait and task is not None:
-        state = controller.follow(int(task), quiet=as_json)
-        anew = again() if again is not None else controller.send(_show_request(noun)(answer[noun]["id"]))
-        answer = {**answer, **anew, "task": state}
+    if wait and task_id is not None:
+        task = controller.follow(task_id, quiet=as_json)
+        afterwards: WorkJson
+        if "deletes" in answer:
+            afterwards = {noun: {**answer[noun], "state": "deleted"}}
+        elif again is not None:
+            afterwards = again()
+        else:
+            afterwards = controller.send(_show_request(noun)(answer[noun]["id"]))
+        answer = {**answer, **afterwards, "task": task}
     if as_json:
         click.echo(json.dumps(answer))
         return
-    thing = answer.get(noun) or {}
-    name = thing.get("name", "")
-    if wait or task is None:
-        click.echo(f"{noun} {name}: {thing.get('state', 'done')}" if thing else "done")
+    resource = answer.get(noun) or {}
+    name = resource.get("name", "")
+    if task_id is not None and not wait:
+        click.echo(f"{noun} {name}: task {task_id} is running; follow it with `ringstead task wait {task_id}`")
+    elif resource:
+        click.echo(f"{noun} {name}: {resource.get('state', 'done')}")
     else:
-        click.echo(f"{noun} {name}: task {task} is running; follow it with `ringstead task wait {task}`")
+        click.echo("done")

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ringstead.commands.cloud.options import given, project_option
-from ringstead.commands.cloud.printing import table
 from ringstead.commands.cloud.session import Session, pass_session
+from ringstead.commands.output import print_table
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.stats import (
     ListBalancerStats,
@@ -56,17 +56,17 @@ def server_stats(session: Session, name: str | None, period: str | None, project
         server, series = session.send(ShowServerStats(**_history_of(name, period), **where), typed=True)
         _print_history(session, series, _FIGURES, lambda load: _cells(load, server.vcpus))
         return
-    found = (
-        [session.send(ShowServerStats(name, **where), typed=True)[0]]
-        if name
-        else session.send(ListServerStats(**where), typed=True)
-    )
+    if name:
+        server, _ = session.send(ShowServerStats(name, **where), typed=True)
+        found = [server]
+    else:
+        found = list(session.send(ListServerStats(**where), typed=True))
     servers = sorted(found, key=lambda each: (each.project, each.name))
     if session.as_json:
         click.echo(json.dumps([asdict(each) for each in servers]))
         return
     rows = [[each.name, each.project, *_cells(each.load, each.vcpus)] for each in servers]
-    table(["NAME", "PROJECT", *_FIGURES], rows, right=_FIGURES)
+    print_table(["NAME", "PROJECT", *_FIGURES], rows, right=_FIGURES)
     if waiting := [each.name for each in servers if each.state == "active" and each.load is None]:
         click.echo(
             f"note: {_some(waiting)}: just started, or the host is not measured; see `ringstead host stats`", err=True
@@ -83,7 +83,11 @@ def host_stats(session: Session, name: str | None, period: str | None) -> None:
         found, series = session.send(ShowHostStats(**_history_of(name, period)), typed=True)
         _print_history(session, series, _FIGURES, lambda load: _cells(load, found.host.processors))
         return
-    hosts = [session.send(ShowHostStats(name), typed=True)[0]] if name else session.send(ListHostStats(), typed=True)
+    if name:
+        found, _ = session.send(ShowHostStats(name), typed=True)
+        hosts = [found]
+    else:
+        hosts = list(session.send(ListHostStats(), typed=True))
     if session.as_json:
         listed = [
             {
@@ -98,7 +102,7 @@ def host_stats(session: Session, name: str | None, period: str | None) -> None:
         click.echo(json.dumps(listed))
         return
     rows = [[each.host.name, each.host.state, *_cells(each.load, each.host.processors)] for each in hosts]
-    table(["NAME", "STATE", *_FIGURES], rows, right=_FIGURES)
+    print_table(["NAME", "STATE", *_FIGURES], rows, right=_FIGURES)
     for each in hosts:
         if each.problem:
             click.echo(f"note: {each.host.name} is not measured: {each.problem}", err=True)
@@ -111,7 +115,8 @@ def host_stats(session: Session, name: str | None, period: str | None) -> None:
 @pass_session
 def volume_stats(session: Session, name: str | None, period: str | None, project: str | None) -> None:
     """Show how much is read from volumes and written to them."""
-    where, columns = given(project=project), (_VOLUME_FIGURES, _volume_cells)
+    where = given(project=project)
+    columns = (_VOLUME_FIGURES, _volume_cells)
     if period:
         _, series = session.send(ShowVolumeStats(**_history_of(name, period), **where), typed=True)
         _print_history(session, series, *columns)
@@ -128,7 +133,8 @@ def volume_stats(session: Session, name: str | None, period: str | None, project
 @pass_session
 def balancer_stats(session: Session, name: str | None, period: str | None, project: str | None) -> None:
     """Show the traffic of load balancers."""
-    where, columns = given(project=project), (_BALANCER_FIGURES, _balancer_cells)
+    where = given(project=project)
+    columns = (_BALANCER_FIGURES, _balancer_cells)
     if period:
         _, series = session.send(ShowBalancerStats(**_history_of(name, period), **where), typed=True)
         _print_history(session, series, *columns)
@@ -153,6 +159,7 @@ def database_stats(session: Session, name: str, period: str | None, project: str
 
 
 def _history_of(name: str | None, period: str) -> dict[str, Any]:
+    """Return the fields of a request for a history. Raises UsageError without a name."""
     if not name:
         raise click.UsageError("--period shows the history of one resource: add its NAME")
     return {"name": name, "period": period}
@@ -161,18 +168,22 @@ def _history_of(name: str | None, period: str) -> dict[str, Any]:
 def _print_present(
     session: Session, found: Sequence[ResourceStats[L]], figures: Sequence[str], cells: Callable[[L], list[str]]
 ) -> None:
+    """Print the present load of resources, as JSON or a table. `cells` makes the columns called `figures`."""
     found = sorted(found, key=lambda each: (each.project, each.name))
     if session.as_json:
         click.echo(json.dumps([asdict(each) for each in found]))
         return
-    rows = [[each.name, each.project, *(cells(each.load) if each.load else ["-"] * len(figures))] for each in found]
-    table(["NAME", "PROJECT", *figures], rows, right=figures)
+    rows = []
+    for each in found:
+        load_cells = cells(each.load) if each.load else ["-"] * len(figures)
+        rows.append([each.name, each.project, *load_cells])
+    print_table(["NAME", "PROJECT", *figures], rows, right=figures)
 
 
 def _print_history(
     session: Session, series: Series[L], figures: Sequence[str], cells: Callable[[L], list[str]]
 ) -> None:
-    """The table begins with the first measurement. JSON has every slot."""
+    """Print one resource's load over time. The table begins with the first measurement; JSON has every slot."""
     if series.problem:
         click.echo(f"note: {series.problem}; see `ringstead status`", err=True)
     if session.as_json:
@@ -180,8 +191,9 @@ def _print_history(
         return
     slots = zip(series.times_s, series.loads, strict=True)
     rows = [[f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%d %H:%M:%S}", *cells(load)] for at_s, load in slots]
-    if rows := list(dropwhile(lambda row: set(row[1:]) == {"-"}, rows)):
-        table(["FROM (UTC)", *figures], rows, right=figures)
+    rows = list(dropwhile(lambda row: set(row[1:]) == {"-"}, rows))
+    if rows:
+        print_table(["FROM (UTC)", *figures], rows, right=figures)
     else:
         click.echo("no measurements in this period")
 
@@ -203,6 +215,7 @@ def _database_cells(load: DatabaseLoad) -> list[str]:
 
 
 def _cells(load: Load | None, cpu_count: int) -> list[str]:
+    """Return the cells of `_FIGURES` for a server or host that has `cpu_count` processors."""
     if load is None:
         return ["-"] * len(_FIGURES)
     cpus, *sizes = load.values()
@@ -210,10 +223,14 @@ def _cells(load: Load | None, cpu_count: int) -> list[str]:
 
 
 def _size(size_bytes: float | None) -> str:
+    """Return a size or rate for a cell, or `-` if it was not measured."""
     if size_bytes is None:
         return "-"
-    return f"{size_bytes / 1024:.0f}K" if 1024 <= size_bytes < 1 << 20 else short_size_text(round(size_bytes))
+    if 1024 <= size_bytes < 1 << 20:
+        return f"{size_bytes / 1024:.0f}K"
+    return short_size_text(round(size_bytes))
 
 
 def _some(names: Sequence[str]) -> str:
+    """Return the first name, and how many more there are."""
     return names[0] if len(names) == 1 else f"{names[0]} and {len(names) - 1} more"

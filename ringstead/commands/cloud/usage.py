@@ -49,7 +49,8 @@ def usage(
         raise UsageError(str(error)) from None
     settings = cluster_settings(data, config)
     cloud = {}
-    if not objects_only and (config or (data / "config" / "controller.toml").exists()):
+    has_controller = config is not None or (data / "config" / "controller.toml").exists()
+    if has_controller and not objects_only:
         cloud = Controller(data, config).send(ShowUsage(period.start_s, period.end_s, project))["projects"]
     elif not objects_only:
         click.echo("ringstead: no controller runs on this machine, so servers and volumes are left out", err=True)
@@ -65,13 +66,13 @@ def usage(
     elif as_csv:
         _print_csv(lines)
     else:
-        click.echo(
-            f"From {when_text(period.start_s)} to {when_text(period.end_s)}{'' if lines else ': nothing was used'}"
-        )
+        heading = f"From {when_text(period.start_s)} to {when_text(period.end_s)}"
+        click.echo(heading if lines else f"{heading}: nothing was used")
         _print_tables(lines, with_servers=bool(cloud))
 
 
 def _print_csv(lines: list[ProjectUsage]) -> None:
+    """Print the report as CSV. A project's name that a spreadsheet would take for a formula gets a quote in front."""
     from ringstead.api.usage.report import ProjectUsage
 
     writer = csv.writer(sys.stdout)
@@ -82,7 +83,9 @@ def _print_csv(lines: list[ProjectUsage]) -> None:
 
 
 def _print_tables(lines: list[ProjectUsage], *, with_servers: bool) -> None:
-    servers, objects = [], []
+    """Print the table of servers and volumes if `with_servers`, and the table of objects."""
+    servers = []
+    objects = []
     for line in lines:
         hours = (line.server_hours, line.vcpu_hours, line.memory_gib_hours, line.disk_gib_hours, line.volume_gib_hours)
         servers.append([line.project, *(f"{each:,.2f}" for each in hours)])

@@ -9,17 +9,19 @@ import click
 
 from ringstead.errors import UsageError
 from ringstead.settings.figures import parse_moment
-from ringstead_common.durations import UNITS_S, parse_duration_s
+from ringstead_common.duration_text import compact_duration
+from ringstead_common.durations import parse_duration_s
 
 
 def when_text(time_s: float) -> str:
-    """A time such as `2026-11-26 19:30:05 UTC`."""
+    """Return a Unix time as text such as `2026-11-26 19:30:05 UTC`."""
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def moment_text(time_s: float) -> str:
-    """As `when_text`, with the fraction of a second."""
-    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M:%S.%f}".rstrip("0").removesuffix(".") + " UTC"
+    """Return a Unix time like `when_text`, with the fraction of a second if it has one."""
+    text = f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M:%S.%f}"
+    return text.rstrip("0").removesuffix(".") + " UTC"
 
 
 class Moment(click.ParamType[float]):
@@ -47,9 +49,5 @@ class Duration(click.ParamType[int]):
 
 
 def duration_text(seconds: float) -> str:
-    """Its two largest units: 1d 2h."""
-    parts, left = [], int(seconds)
-    for unit in "dhms":
-        count, left = divmod(left, UNITS_S[unit])
-        parts += [f"{count}{unit}"] if count else []
-    return " ".join(parts[:2]) or "0s"
+    """Return `compact_duration`, under its released name."""
+    return compact_duration(seconds)

@@ -83,7 +83,7 @@ def finish_restore(
 
 
 def _restore_control(run: Run) -> list[SavedRecord]:
-    """Returns the store's records as they are afterwards."""
+    """Restore the store's records and activate a controller. Return the records as they are afterwards."""
     from proxy.store.store import ObjectStore
     from ringstead.commands.access import Target, open_cluster, run_command
     from ringstead.commands.restore import control
@@ -105,6 +105,7 @@ def _restore_control(run: Run) -> list[SavedRecord]:
 
 
 def _restore_data(run: Run, records: Sequence[SavedRecord]) -> None:
+    """List what is lost and restore what has a backup. Add what is left for the operator to `run.left`."""
     from ringstead.commands.access import with_store
     from ringstead.commands.cloud.client import CONTROLLER, Controller
     from ringstead.commands.cloud.volume.backup_replicate import with_replicas

@@ -9,8 +9,7 @@ from dataclasses import dataclass, field, replace
 import click
 
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.printing import table
-from ringstead.commands.output import count_text, safe_text
+from ringstead.commands.output import count_text, print_table, safe_text
 from ringstead.commands.restore import servers
 from ringstead.commands.restore.run import Run
 from ringstead.commands.restore.servers import Backups, Candidate, RestoreSteps
@@ -40,6 +39,7 @@ class LostCloud:
     failures: dict[str, str] = field(default_factory=dict)
 
     def can_restore(self, loss: Loss) -> bool:
+        """Return whether this run can still restore a loss, or go on with its restore."""
         if loss.kind == "image" or loss.id in self.failures:
             return False
         if loss.kind == "database":
@@ -89,7 +89,7 @@ def _show(cloud: LostCloud) -> None:
         covered = sum(map(cloud.can_restore, lost))
         rows.append(["stack", stack, project, f"for {covered} of its {count_text(len(lost), 'lost resource')}"])
     if rows:
-        table(["LOST", "NAME", "PROJECT", "BACKUP"], [list(map(safe_text, row)) for row in rows])
+        print_table(["LOST", "NAME", "PROJECT", "BACKUP"], [list(map(safe_text, row)) for row in rows], right=())
     elif not cloud.losses.doubts:
         click.echo("No server, volume, image, database or bucket is lost.")
 
@@ -103,8 +103,11 @@ def _replicas_text(bucket: LostBucket) -> str:
 
 
 def _backup_text(cloud: LostCloud, loss: Loss) -> str:
-    if loss.task_id or loss.id in cloud.replaced:
-        return "is being restored" if loss.task_id else f"restored as {servers.restored_name(loss)}"
+    """Return the cell BACKUP of a loss: what it can be restored from, or how far its restore is."""
+    if loss.task_id:
+        return "is being restored"
+    if loss.id in cloud.replaced:
+        return f"restored as {servers.restored_name(loss)}"
     if loss.kind == "database":
         return _replicas_text(cloud.repositories[loss.id]) if loss.id in cloud.repositories else "its repository"
     if loss.kind == "image" or not cloud.backups.cover(loss):
@@ -114,6 +117,7 @@ def _backup_text(cloud: LostCloud, loss: Loss) -> str:
 
 
 def _stacks(losses: Sequence[Loss]) -> dict[tuple[str, str], list[Loss]]:
+    """Group the lost resources that belong to stacks by their project and stack."""
     stacks: dict[tuple[str, str], list[Loss]] = {}
     for loss in (each for each in losses if each.stack):
         stacks.setdefault((loss.project, loss.stack), []).append(loss)
@@ -127,7 +131,8 @@ def _offer(run: Run, controller: Controller, cloud: LostCloud) -> bool:
     kinds = [each.kind for each in wanted]
     counts = " and ".join(count_text(kinds.count(kind), kind) for kind in dict.fromkeys(kinds))
     if not run.agrees(f"Restore {counts}?"):
-        run.left.append(f"Restore {counts} from backups: run this command again" + " without --dry-run" * run.dry_run)
+        advice = f"Restore {counts} from backups: run this command again"
+        run.left.append(f"{advice} without --dry-run" if run.dry_run else advice)
         return False
 
     def work(loss: Loss) -> RestoreSteps:
@@ -138,7 +143,8 @@ def _offer(run: Run, controller: Controller, cloud: LostCloud) -> bool:
     def ended(loss: Loss, error: str) -> None:
         result = f"is being restored as {servers.restored_name(loss)}" if loss.kind == "database" else "is restored"
         if error:
-            cloud.failures[loss.id], result = error, f"is not restored: {error}"
+            cloud.failures[loss.id] = error
+            result = f"is not restored: {error}"
         click.echo(safe_text(f"{loss.kind} {loss.name} {result}"))
 
     servers.work_off(controller, [(loss, work(loss)) for loss in wanted], ended)
@@ -166,13 +172,16 @@ def _left_for_operator(controller: Controller | None, cloud: LostCloud, unlisted
         if not all(map(cloud.can_restore, lost)):
             check = _command("stack check", stack, project)
             yield f"Stack {stack} is incomplete: `{check}`, then apply its template again to replace what is lost"
-    held = [str(task.id) for task in controller.send(ListTasks(), typed=True) if is_held(task)] if controller else []
+    tasks = controller.send(ListTasks(), typed=True) if controller else ()
+    held = [str(task.id) for task in tasks if is_held(task)]
     if held:
         yield f"Tasks that were open at the backup are held ({', '.join(held)}): see `ringstead task list`"
 
 
 def _advice(cloud: LostCloud, loss: Loss, *, may_have_backup: bool) -> str:
-    subject, delete = f"{loss.kind.capitalize()} {loss.name}", _command(f"{loss.kind} delete", loss.name, loss.project)
+    """Return what the operator can do about a loss that this command can't restore."""
+    subject = f"{loss.kind.capitalize()} {loss.name}"
+    delete = _command(f"{loss.kind} delete", loss.name, loss.project)
     if loss.id in cloud.failures:
         return f"{subject} is not restored: {cloud.failures[loss.id]}. Then run this command again"
     if loss.kind == "image":
@@ -196,4 +205,5 @@ def _advice(cloud: LostCloud, loss: Loss, *, may_have_backup: bool) -> str:
 
 
 def _command(words: str, name: str, project: str, *options: str) -> str:
+    """Return a `ringstead` command about one resource, quoted for a shell."""
     return f"ringstead {words} {shlex.join((name, '--project', project, *options))}"

@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Final
 
 import click
-import trio
 
 from proxy.store.model import StoreError
-from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.progress import Progress
 from ringstead.control_data.archive import Backup
 from ringstead.errors import ClusterDown, UsageError
+from ringstead_common.trio_waiting import polls
 
 POLL_S: Final = 1.0
 
@@ -53,18 +53,14 @@ class Run:
 
     async def wait(self, obstacle: Callable[[], Awaitable[str]], remedy: str) -> None:
         """Wait until `obstacle` returns no text, and show that meanwhile. Raises ClusterDown after `wait_s`."""
-        progress, deadline_s = Progress(), trio.current_time() + self.wait_s
-        try:
-            while True:
+        with Progress() as progress:
+            async for _ in polls(self.wait_s, POLL_S):
                 try:
                     text = await obstacle()
                 except (StoreError, ClusterDown) as error:
                     text = str(error).partition(";")[0] or "the store does not answer"
                 if not text:
                     return
-                if trio.current_time() >= deadline_s:
-                    raise ClusterDown(f"{text}; {remedy}, and run this again")
-                progress.show(f"Waiting: {text}")
-                await trio.sleep(POLL_S)
-        finally:
-            progress.clear()
+                if self.wait_s:
+                    progress.show(f"Waiting: {text}")
+        raise ClusterDown(f"{text}; {remedy}, and run this again")

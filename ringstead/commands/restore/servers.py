@@ -16,7 +16,8 @@ from typing import Final
 import click
 
 from ringstead.commands.cloud.client import WAIT_STEP_S, Controller
-from ringstead.commands.cloud.following import REFUSALS_MAX, Progress
+from ringstead.commands.cloud.following import REFUSALS_MAX
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.output import safe_text
 from ringstead.errors import ClusterDown, RingsteadError
 from scheduler.backups.losses import Loss, choose_contents
@@ -67,19 +68,26 @@ class Backups:
         return self.of(loss).keys() >= set(loss.needed)
 
     def note_fetched(self, backup: Candidate) -> None:
+        """Record that this cluster has a backup now."""
         self._by_id[backup.record.id] = replace(backup, place="")
 
     def note_bad(self, backup: Candidate) -> None:
+        """Record that a backup can't be fetched, so that it is not chosen again."""
         self._by_id.pop(backup.record.id, None)
 
 
 def restore_in_place(controller: Controller, loss: Loss, backups: Backups) -> RestoreSteps:
     """Fetch the backups of a server or volume, and restore it. If one is corrupt, the one before it is used."""
     failure = None
-    while not loss.task_id and (remote := next((each for each in backups.of(loss).values() if each.place), None)):
+    while not loss.task_id:
+        elsewhere = [each for each in backups.of(loss).values() if each.place]
+        if not elsewhere:
+            break
+        remote = elsewhere[0]
         try:
-            if task_id := controller.send(RecoverBackup(remote.record, remote.place), typed=True).task_id:
-                yield task_id
+            fetch = controller.send(RecoverBackup(remote.record, remote.place), typed=True)
+            if fetch.task_id:
+                yield fetch.task_id
         except TaskFailed as error:
             failure = error
             click.echo(safe_text(f"Backup {remote} can't be fetched: {error}"), err=True)
@@ -115,12 +123,15 @@ def work_off(
     controller: Controller, works: Sequence[tuple[Loss, RestoreSteps]], ended: Callable[[Loss, str], None]
 ) -> None:
     """Run the restores, and report each end with its error, if any. Raises ClusterDown."""
-    waiting, progress = deque(works), Progress()
+    waiting = deque(works)
+    progress = Progress()
     running: deque[tuple[Loss, RestoreSteps, int]] = deque()
 
     def advance(loss: Loss, work: RestoreSteps, failure: str) -> None:
+        """Resume a restore, with the failure of its last task if any. Queue its next task, or report its end."""
         try:
-            running.append((loss, work, work.throw(TaskFailed(failure)) if failure else next(work)))
+            task_id = work.throw(TaskFailed(failure)) if failure else next(work)
+            running.append((loss, work, task_id))
             return
         except StopIteration:
             error = ""
@@ -145,4 +156,7 @@ def work_off(
             continue
         for notice in task.data.notices:
             click.echo(safe_text(f"note: {notice}"), err=True)
-        advance(loss, work, "" if task.state is TaskState.DONE else task.error or f"task {task_id} has failed")
+        if task.state is TaskState.DONE:
+            advance(loss, work, "")
+        else:
+            advance(loss, work, task.error or f"task {task_id} has failed")

@@ -30,7 +30,9 @@ async def lines(cloud: SpanningCloud) -> list[str]:
 
 
 async def copy_lines(cloud: SpanningCloud) -> list[str]:
-    return [text for label, text in safety_pairs(answers.volume(await cloud.volume("data"))) if label == "copy"]
+    return [
+        text for label, text in safety_pairs(answers.volume(await cloud.volume("data"))["safety"]) if label == "copy"
+    ]
 
 
 async def leave_room(cloud: SpanningCloud, room_bytes: int) -> None:

@@ -133,7 +133,7 @@ async def test_status_names_the_disk_the_range_the_backup_and_the_command(autoju
         )
         health = await site.cloud.ask(ShowRingHealth())
         assert (health.text, health.lost_bytes) == ("2 damaged", {"disk": 8704, "snapshot": 0})
-        shown = dict(safety_pairs(answers.volume(await site.cloud.volume("data"))))
+        shown = dict(safety_pairs(answers.volume(await site.cloud.volume("data"))["safety"]))
         assert (shown["lost"], shown["checksums"]) == ("4 KiB at offset 8192", "not yet")
 
 

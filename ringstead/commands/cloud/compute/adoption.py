@@ -45,10 +45,12 @@ def adopt(session: Session, where: str, vm: str, project: str, **more: Any) -> N
 
 
 def _means_pool(controller: Controller, where: str, project: str) -> bool:
-    """Which of the command's two forms is meant. A server comes before a pool of its name."""
-    if not any(where in (pool["name"], pool["id"]) for pool in controller.send(ListPools())["pools"]):
+    """Return whether the first argument of `adopt` names a pool. A server comes before a pool of its name."""
+    pools = controller.send(ListPools())["pools"]
+    if not any(where in (pool["name"], pool["id"]) for pool in pools):
         return False
-    return all(server["name"] != where for server in controller.send(ListServers(project))["servers"])
+    servers = controller.send(ListServers(project))["servers"]
+    return all(server["name"] != where for server in servers)
 
 
 @click.command()

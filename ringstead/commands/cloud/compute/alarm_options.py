@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ringstead.commands.cloud.options import combined, given
-from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.cloud.session import Session
 from ringstead.commands.cloud.when import Duration
 from ringstead.errors import UsageError
@@ -24,6 +24,16 @@ from scheduler.records.applications.alarms import (
 from scheduler.requests.balancers import ShowBalancer
 from scheduler.requests.servers import ShowServer
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.alarms import AlarmJson
+
+Options = dict[str, Any]
+"""The values of `alarm_options`, by their names in Python."""
+Settings = dict[str, Any]
+"""An alarm's settings, or its rule, with the keys of the Alarming API."""
+
+_PLAIN_SETTINGS: Final = ("repeat_actions", "severity", "description", "enabled")
+_OF_SUBJECTS: Final = ("server", "group", "event", "where")
 _OF_METRICS: Final = ("metric", "above", "below", "for_s", "method")
 _LISTS: Final = dict(zip(("alarm", "ok", "no-data"), ACTION_LISTS.values(), strict=True))
 
@@ -62,40 +72,50 @@ alarm_options = combined(
 )
 
 
-def settings_from(session: Session, project: str, options: Fields, old: Fields) -> Fields:
-    """The settings that the options change. `old` is empty for a new alarm. Raises UsageError."""
+def settings_from(session: Session, project: str, options: Options, old: AlarmJson | None) -> Settings:
+    """Return the settings of an alarm that the options change. `old` is None for a new alarm. Raises UsageError."""
     options = {name: value for name, value in given(**options).items() if value != ()}
-    settings: Fields = {
-        key: options[key] for key in ("repeat_actions", "severity", "description", "enabled") if key in options
-    }
-    settings |= _actions(options, old)
-    if old and not options.keys() & {*_OF_METRICS, "server", "group", "event", "where", "load_balancer"}:
+    settings: Settings = {key: options[key] for key in _PLAIN_SETTINGS if key in options}
+    settings |= _actions(options, old["actions"] if old else {})
+    changes_rule = any(name in options for name in (*_OF_METRICS, *_OF_SUBJECTS, "load_balancer"))
+    if old and not changes_rule:
         return settings
     _refuse_together(options, "server", "group")
     _refuse_together(options, "above", "below")
-    _refuse_together(options, "load_balancer", *_OF_METRICS, "server", "group", "event", "where")
+    _refuse_together(options, "load_balancer", *_OF_METRICS, *_OF_SUBJECTS)
     _refuse_together(options, "event", *_OF_METRICS)
-    rule = old.get("rule", {})
+
+    # The old rule is kept only if it is of the same kind as the new one.
+    old_rule = old["record"]["rule"] if old else {}
     if "load_balancer" in options:
-        rule = (rule if "pool_id" in rule else {}) | {"pool_id": _pool_id(session, project, options["load_balancer"])}
+        rule = dict(old_rule) if "pool_id" in old_rule else {}
+        rule["pool_id"] = _pool_id(session, project, options["load_balancer"])
         return settings | {"type": MEMBER_HEALTH, "rule": rule}
-    if "event" in options or ("event_type" in rule and not options.keys() & _OF_METRICS):
-        repeats = {} if "event_type" in rule else {"repeat_actions": True}
-        return (
-            repeats
-            | settings
-            | {"type": EVENT, "rule": _event_rule(session, project, options, {} if repeats else rule)}
-        )
-    rule = _threshold_rule(options, rule if "metric" in rule else {"metric": "cpu_util", **periods_for(300)})
-    return settings | {"type": SERVER_THRESHOLD if rule.get("resource_id") else GROUP_THRESHOLD, "rule": rule}
+
+    was_event_alarm = "event_type" in old_rule
+    has_metric_options = any(name in options for name in _OF_METRICS)
+    if "event" in options or (was_event_alarm and not has_metric_options):
+        if not was_event_alarm:
+            settings = {"repeat_actions": True} | settings
+            old_rule = {}
+        return settings | {"type": EVENT, "rule": _event_rule(session, project, options, old_rule)}
+
+    if "metric" not in old_rule:
+        old_rule = {"metric": "cpu_util", **periods_for(300)}
+    rule = _threshold_rule(options, old_rule)
+    alarm_type = SERVER_THRESHOLD if rule.get("resource_id") else GROUP_THRESHOLD
+    return settings | {"type": alarm_type, "rule": rule}
 
 
-def _refuse_together(options: Fields, name: str, *others: str) -> None:
-    if name in options and (other := next((each for each in others if each in options), "")):
-        raise UsageError(f"give either --{name.replace('_', '-')} or --{other.removesuffix('_s')}, not both")
+def _refuse_together(options: Options, name: str, *others: str) -> None:
+    """Raise UsageError if the option `name` was given together with one of `others`."""
+    for other in others:
+        if name in options and other in options:
+            raise UsageError(f"give either --{name.replace('_', '-')} or --{other.removesuffix('_s')}, not both")
 
 
-def _threshold_rule(options: Fields, old: Fields) -> Fields:
+def _threshold_rule(options: Options, old: Settings) -> Settings:
+    """Return the rule on a metric that results when the options change `old`. Raises UsageError."""
     if "where" in options:
         raise UsageError("--where needs --event")
     rule = dict(old)
@@ -103,7 +123,8 @@ def _threshold_rule(options: Fields, old: Fields) -> Fields:
         method = rule.get("aggregation_method", "").removeprefix(RATE)
         rule |= {"metric": options["metric"], "aggregation_method": method}
     if "method" in options:
-        rule["aggregation_method"] = RATE * (rule["metric"] not in GAUGES) + options["method"]
+        prefix = "" if rule["metric"] in GAUGES else RATE
+        rule["aggregation_method"] = prefix + options["method"]
     if options.keys() & {"server", "group"}:
         query = group_query(options["group"]) if options.get("group") else None
         rule |= {"resource_id": options.get("server"), "query": query}
@@ -119,19 +140,29 @@ def _threshold_rule(options: Fields, old: Fields) -> Fields:
     return rule
 
 
-def _periods(window_s: int, rule: Fields) -> Fields:
-    """A counter's limit is for one period, so its period stays."""
-    step_s = slot_s(window_s) if rule["metric"] in GAUGES else rule["granularity"]
+def _periods(window_s: int, rule: Settings) -> Settings:
+    """Return the rule's fields that make it look at `window_s` seconds. Raises UsageError.
+
+    A counter's limit is for one period, so the length of its period stays.
+    """
+    is_gauge = rule["metric"] in GAUGES
+    step_s = slot_s(window_s) if is_gauge else rule["granularity"]
     if not 0 < window_s <= WINDOW_S_MAX or window_s % step_s:
         raise UsageError(f"--for must be a multiple of {step_s} seconds, and at most 1d")
-    return periods_for(window_s) if rule["metric"] in GAUGES else {"evaluation_periods": window_s // step_s}
+    return periods_for(window_s) if is_gauge else {"evaluation_periods": window_s // step_s}
 
 
-def _event_rule(session: Session, project: str, options: Fields, old: Fields) -> Fields:
-    """A condition replaces the earlier ones on its trait, and an empty value removes them."""
-    if wrong := [each for each in options.get("where", ()) if "=" not in each]:
-        raise UsageError(f"--where {short(wrong[0])!r} lacks its value; write it like state=stopped")
-    traits = dict(each.removeprefix("traits.").split("=", 1) for each in options.get("where", ()))
+def _event_rule(session: Session, project: str, options: Options, old: Settings) -> Settings:
+    """Return the rule on events that results when the options change `old`. Raises UsageError.
+
+    A condition replaces the earlier ones on its trait, and an empty value removes them.
+    """
+    traits = {}
+    for condition in options.get("where", ()):
+        if "=" not in condition:
+            raise UsageError(f"--where {short(condition)!r} lacks its value; write it like state=stopped")
+        trait, _, value = condition.removeprefix("traits.").partition("=")
+        traits[trait] = value
     if "server" in options:
         traits["instance_id"] = session.send(ShowServer(options["server"], project))["server"]["id"]
     traits |= given(server_group=options.get("group"))
@@ -141,20 +172,35 @@ def _event_rule(session: Session, project: str, options: Fields, old: Fields) ->
 
 
 def _pool_id(session: Session, project: str, text: str) -> str:
+    """Return the id of the member pool that `BALANCER[/POOL]` names. Raises UsageError unless it is exactly one."""
     name, _, wanted = text.partition("/")
     pools = session.send(ShowBalancer(name, project))["answer"]["configuration"]["pools"]
-    if len(found := [each["id"] for each in pools if wanted in ("", each["id"], each["name"])]) != 1:
+    if not pools:
+        raise UsageError(f"load balancer {name} has no pool; add one first")
+    matching = [each for each in pools if wanted in ("", each["id"], each["name"])]
+    if len(matching) != 1:
         choices = " or ".join(f"{name}/{each['name'] or each['id']}" for each in pools)
-        raise UsageError(f"name one pool: {choices}" if pools else f"load balancer {name} has no pool; add one first")
-    return str(found[0])
+        raise UsageError(f"name one pool: {choices}")
+    return matching[0]["id"]
 
 
-def _actions(options: Fields, old: Fields) -> Fields:
-    lists: Fields = {key: [] for key in _LISTS.values() if options.get("no_actions")}
-    mails, urls = [f"mailto:{each}" for each in options.get("recipients", ())], options.get("url", ())
-    if "on" in options and not (mails or urls):
-        raise UsageError("--on needs --mail or --url")
-    for key in (_LISTS[state] for state in options.get("on", ("alarm",)) if mails or urls):
-        kept = [url for url in (old | lists).get(key, ()) if not (mails if url.startswith("mailto:") else urls)]
+def _actions(options: Options, old: Mapping[str, list[str]]) -> dict[str, list[str]]:
+    """Return the lists of actions that the options change. `--mail` replaces old recipients, and `--url` other URLs."""
+    lists: dict[str, list[str]] = {}
+    if options.get("no_actions"):
+        lists = {key: [] for key in _LISTS.values()}
+    mails = [f"mailto:{each}" for each in options.get("recipients", ())]
+    urls = options.get("url", ())
+    if not (mails or urls):
+        if "on" in options:
+            raise UsageError("--on needs --mail or --url")
+        return lists
+    for state in options.get("on", ("alarm",)):
+        key = _LISTS[state]
+        kept = []
+        for url in lists.get(key, old.get(key, [])):
+            replacements = mails if url.startswith("mailto:") else urls
+            if not replacements:
+                kept.append(url)
         lists[key] = [*kept, *mails, *urls]
     return lists

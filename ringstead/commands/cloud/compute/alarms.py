@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ringstead.commands.cloud.compute.alarm_options import alarm_options, settings_from
-from ringstead.commands.cloud.narrow_table import wrapped
 from ringstead.commands.cloud.options import project_option
-from ringstead.commands.cloud.resources import Fields, Pairs, delete_command, list_command, show_command
+from ringstead.commands.cloud.printing import ColumnsOf
+from ringstead.commands.cloud.resources import Pairs, delete_command, list_command, show_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
+from ringstead.commands.output import wrapped
 from ringstead.errors import UsageError
 from scheduler.alarms.wording import entry_text, entry_title, windows_text
 from scheduler.records.applications.alarms import ACTION_LISTS, ALARM, NO_DATA, OK
 from scheduler.requests.alarms import CreateAlarm, DeleteAlarm, ListAlarmHistory, ListAlarms, ShowAlarm, UpdateAlarm
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.alarms import AlarmJson
 
 _COLOURS: Final = {OK: "green", ALARM: "red", NO_DATA: "yellow"}
 
@@ -39,7 +43,9 @@ def create(session: Session, name: str, project: str, **options: Any) -> None:
     ringstead alarm create failed --event '*.error' --url https://hooks.example.org/a
     ringstead alarm create down --load-balancer shop --mail ops@example.org
     """
-    _say(session, session.send(CreateAlarm(name, project, settings_from(session, project, options, {}))))
+    settings = settings_from(session, project, options, None)
+    created = session.send(CreateAlarm(name, project, settings))["answer"]
+    _print_summary(session, created["id"])
 
 
 @alarm.command(name="set")
@@ -52,43 +58,53 @@ def create(session: Session, name: str, project: str, **options: Any) -> None:
 def set_(session: Session, name: str, project: str, new_name: str, reset: bool, **options: Any) -> None:
     """Change an alarm. --mail replaces its recipients, and --url its other actions."""
     old = session.send(ShowAlarm(name, project))["answer"]
-    settings = settings_from(session, project, options, old["record"] | old["actions"])
+    settings = settings_from(session, project, options, old)
     if not (settings or new_name or reset):
         raise UsageError("name what to change, such as --above 90 or --disable")
-    _say(session, session.send(UpdateAlarm(old["record"]["id"], project, settings, NO_DATA * reset, new_name)))
+    alarm_id = old["record"]["id"]
+    new_state = NO_DATA if reset else ""
+    session.send(UpdateAlarm(alarm_id, project, settings, new_state, new_name))
+    _print_summary(session, alarm_id)
 
 
-def _say(session: Session, answer: Fields) -> None:
-    found = session.send(ShowAlarm(answer["answer"]["id"]))["answer"]
-    notes = [
-        *["it is disabled"] * (not found["record"]["enabled"]),
-        *["it has no action"] * (not any(found["actions"].values())),
-    ]
-    session.say(found, "; ".join([f"alarm {found['record']['name']}: {found['condition']}", *notes]))
+def _print_summary(session: Session, alarm_id: str) -> None:
+    """Fetch an alarm and print its condition, with a remark if it is disabled or has no action."""
+    found = session.send(ShowAlarm(alarm_id))["answer"]
+    parts = [f"alarm {found['record']['name']}: {found['condition']}"]
+    if not found["record"]["enabled"]:
+        parts.append("it is disabled")
+    if not any(found["actions"].values()):
+        parts.append("it has no action")
+    session.say(found, "; ".join(parts))
 
 
+_COLUMNS: ColumnsOf[AlarmJson] = {
+    "NAME": lambda each: each["record"]["name"],
+    "PROJECT": lambda each: each["record"]["project"],
+    "STATE": lambda each: each["record"]["state"] if each["record"]["enabled"] else "disabled",
+    "SINCE": lambda each: when_text(each["record"]["state_s"]),
+    "SEVERITY": lambda each: each["record"]["severity"],
+    "CONDITION": lambda each: each["condition"],
+}
 list_ = list_command(
     alarm,
     ListAlarms,
     "List alarms with their states.",
-    {
-        "NAME": lambda each: each["record"]["name"],
-        "PROJECT": lambda each: each["record"]["project"],
-        "STATE": lambda each: each["record"]["state"] if each["record"]["enabled"] else "disabled",
-        "SINCE": lambda each: when_text(each["record"]["state_s"]),
-        "SEVERITY": lambda each: each["record"]["severity"],
-        "CONDITION": "condition",
-    },
+    lambda answer: answer["answer"],
+    _COLUMNS,
     optional=("SEVERITY", "SINCE", "PROJECT", "CONDITION"),
 )
 
 
-@show_command(alarm, ShowAlarm)
-def show(found: Fields) -> Pairs:
+@show_command(alarm, ShowAlarm, lambda answer: answer["answer"])
+def show(found: AlarmJson) -> Pairs:
     """Show an alarm, its actions, and the values that it sees now."""
     record = found["record"]
     return [
-        *((key, record[key]) for key in ("name", "id", "project", "description")),
+        ("name", record["name"]),
+        ("id", record["id"]),
+        ("project", record["project"]),
+        ("description", record["description"]),
         ("condition", found["condition"]),
         ("state", f"{_coloured(record['state'])} since {when_text(record['state_s'])}"),
         ("reason", record["reason"]),
@@ -118,8 +134,11 @@ def history(session: Session, name: str, project: str | None) -> None:
         return
     for entry in entries:
         title = _coloured(entry_title(entry["type"], entry["detail"]))
-        click.echo(f"{when_text(entry['time_s'])}  {title}" + f" by {entry['user']}" * bool(entry["user"]))
-        for line in (entry_text(entry["type"], entry["detail"]), *(": ".join(each) for each in entry["results"])):
+        if entry["user"]:
+            title += f" by {entry['user']}"
+        click.echo(f"{when_text(entry['time_s'])}  {title}")
+        results = [": ".join(each) for each in entry["results"]]
+        for line in (entry_text(entry["type"], entry["detail"]), *results):
             if line:
                 click.echo(wrapped(f"  {line}"))
 

@@ -45,9 +45,14 @@ def label_options(function: F) -> F:
 
 
 def _pairs(_context: click.Context, _option: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
-    if not all("=" in each for each in given):
-        raise click.BadParameter("write KEY=VALUE")
-    return {key.strip(): value for key, _, value in (each.partition("=") for each in given)}
+    """Parse the `KEY=VALUE` values of `--property`."""
+    metadata = {}
+    for each in given:
+        key, sign, value = each.partition("=")
+        if not sign:
+            raise click.BadParameter("write KEY=VALUE")
+        metadata[key.strip()] = value
+    return metadata
 
 
 _of_server = combined(click.argument("name"), task_command)

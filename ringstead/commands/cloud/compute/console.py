@@ -33,8 +33,8 @@ def console(session: Session, name: str, port: int | None, only_url: bool, seria
         raise UsageError("--serial uses this terminal, so it takes no --port, and --json only with --url")
     new_token = partial(session.send, CreateConsoleToken(name, project, serial))
     if only_url:
-        answer = new_token()
-        session.say(answer, answer["url"])
+        token = new_token()
+        session.say(token, token["url"])
         return
     if serial:
         _attach(name, new_token()["local_url"])
@@ -63,6 +63,7 @@ def console(session: Session, name: str, port: int | None, only_url: bool, seria
 
 
 def _attach(name: str, url: str) -> None:
+    """Connect this terminal to the serial console at `url` until either side ends it, and say why it has ended."""
     import trio
 
     from ringstead.commands.cloud.compute.serial_terminal import attach

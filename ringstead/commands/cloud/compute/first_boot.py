@@ -43,11 +43,12 @@ def take_first_boot(controller: Controller, project: str, options: dict[str, Any
 
 
 def take_first_boot_fields(controller: Controller, project: str, options: dict[str, Any]) -> dict[str, Any]:
-    """As `take_first_boot`, but gives the fields, so that `FirstBoot` need not be imported."""
-    ssh_keys, user_data = options.pop("ssh_keys"), options.pop("user_data")
+    """Do what `take_first_boot` does, but return the fields, so that `FirstBoot` need not be imported."""
+    ssh_keys = options.pop("ssh_keys")
+    user_data = options.pop("user_data")
     # A key pair comes before a file of its name. Only the service knows the pairs, and only this process the files.
     pairs = controller.send(ListKeyPairs(project=project))["keypairs"] if ssh_keys else ()
-    names = {pair[field] for pair in pairs for field in ("name", "id")}
+    names = {pair["name"] for pair in pairs} | {pair["id"] for pair in pairs}
     return {
         "hostname": options.pop("hostname") or "",
         "key_pairs": tuple(each for each in ssh_keys if each in names),
@@ -57,7 +58,7 @@ def take_first_boot_fields(controller: Controller, project: str, options: dict[s
 
 
 def _keys_of(written: str) -> str:
-    """The keys in a file of that name, or in the text itself."""
+    """Return the public keys in the file of that name, or else in the text itself. Raises UsageError."""
     try:
         with open(os.path.expanduser(written), "rb") as file:
             return keys_in(file)
@@ -71,7 +72,7 @@ def _keys_of(written: str) -> str:
 
 
 def keys_in(file: BinaryIO) -> str:
-    """The public keys in a file, one on each line. Raises UsageError."""
+    """Return the public keys in a file, one on each line. Raises UsageError."""
     from scheduler.first_boot.keys import TEXT_BYTES_MAX
 
     data = file.read(TEXT_BYTES_MAX + 1)
@@ -81,6 +82,7 @@ def keys_in(file: BinaryIO) -> str:
 
 
 def _checked_keys(data: bytes, source: str) -> str:
+    """Return the public keys in `data`, one on each line. For anything else, raise a UsageError that names `source`."""
     from ringstead_common.text import NotText, text_of
     from scheduler.first_boot.keys import public_keys
 
@@ -91,6 +93,7 @@ def _checked_keys(data: bytes, source: str) -> str:
 
 
 def _user_data(file: BinaryIO) -> bytes:
+    """Read and check user data, and warn if cloud-init would ignore it. Raises UsageError."""
     from scheduler.first_boot.first_line import lacks_header
     from scheduler.first_boot.user_data import USER_DATA_BYTES_MAX, check_user_data
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringstead.commands.cloud.printing import ColumnsOf
 from ringstead.commands.cloud.resources import delete_command, list_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
@@ -14,6 +14,9 @@ from ringstead.commands.sizes import SIZE
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.images import CreateFlavor, DeleteFlavor, ListFlavors
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import ExtraDisksJson, FlavorJson, FlavorListJson
 
 
 @click.group(cls=Group)
@@ -48,29 +51,41 @@ def flavor_create(session: Session, name: str, memory_bytes: int, **wanted: Any)
     session.say(answer, f"flavor {name} is created")
 
 
-def disks_text(root_bytes: int, sizes: Mapping[str, Any]) -> str:
-    """Such as `20G + 1G swap`. `sizes` is a flavor, or a server's options."""
-    extra = ((sizes.get(f"{kind}_bytes"), kind) for kind in ("ephemeral", "swap"))
-    return " + ".join([short_size_text(root_bytes), *(f"{short_size_text(n)} {kind}" for n, kind in extra if n)])
+def disks_text(root_bytes: int, sizes: ExtraDisksJson) -> str:
+    """Return the sizes of a server's own disks, such as `20G + 1G swap`. `sizes` is a flavor, or a server's options."""
+    parts = [short_size_text(root_bytes)]
+    if ephemeral_bytes := sizes.get("ephemeral_bytes"):
+        parts.append(f"{short_size_text(ephemeral_bytes)} ephemeral")
+    if swap_bytes := sizes.get("swap_bytes"):
+        parts.append(f"{short_size_text(swap_bytes)} swap")
+    return " + ".join(parts)
 
 
+def _traits_text(flavor: FlavorJson) -> str:
+    forbidden = [f"!{trait}" for trait in flavor["forbidden_traits"]]
+    return " ".join([*flavor["required_traits"], *forbidden])
+
+
+def _smallest_first(answer: FlavorListJson) -> list[FlavorJson]:
+    return sorted(answer["flavors"], key=lambda each: (each["memory_mib"], each["vcpus"], each["name"]))
+
+
+_COLUMNS: ColumnsOf[FlavorJson] = {
+    "NAME": lambda each: each["name"],
+    "VCPUS": lambda each: each["vcpus"],
+    "MEMORY": lambda each: f"{each['memory_mib']}M",
+    "DISK": lambda each: disks_text(each["disk_bytes"], each),
+    "TRAITS": _traits_text,
+    "ACCESS": lambda each: "private" if each.get("private") else "public",
+}
 flavor_list = list_command(
     flavor,
     ListFlavors,
     "List flavors.",
-    {
-        "NAME": "name",
-        "VCPUS": "vcpus",
-        "MEMORY": lambda each: f"{each['memory_mib']}M",
-        "DISK": lambda each: disks_text(each["disk_bytes"], each),
-        "TRAITS": lambda each: " ".join(
-            [*each["required_traits"], *(f"!{trait}" for trait in each["forbidden_traits"])]
-        ),
-        "ACCESS": lambda each: "private" if each.get("private") else "public",
-    },
+    _smallest_first,
+    _COLUMNS,
     options=[],
     right=["VCPUS", "MEMORY", "DISK"],
-    convert=lambda flavors: sorted(flavors, key=lambda each: (each["memory_mib"], each["vcpus"], each["name"])),
 )
 
 

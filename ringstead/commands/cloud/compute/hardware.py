@@ -6,11 +6,12 @@ from typing import Any
 
 import click
 
-from ringstead.commands.cloud.options import combined
+from ringstead.commands.cloud.options import combined, given
 from scheduler.records.hardware import CHOICES, PROPERTIES, VirtualHardware
 
 
 def _choice(name: str, help_text: str) -> Any:
+    """Return the option for one field of `VirtualHardware` that has a fixed set of values."""
     choice = click.Choice(CHOICES[name], case_sensitive=False)
     return click.option(f"--{name.replace('_', '-')}", type=choice, help=help_text)
 
@@ -28,5 +29,6 @@ hardware_options = combined(
 
 
 def take_hardware(options: dict[str, Any]) -> VirtualHardware:
-    """Remove those options, and return what they choose."""
-    return VirtualHardware(**{name: value for name in PROPERTIES if (value := options.pop(name, None)) is not None})
+    """Remove the `hardware_options` from a command's options, and return the hardware that they choose."""
+    values = {name: options.pop(name, None) for name in PROPERTIES}
+    return VirtualHardware(**given(**values))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,10 +15,11 @@ import trio
 import xxhash
 
 from ringstead.commands.access import cluster_settings
-from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.progress import Progress
 from ringstead.errors import RingsteadError
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.wire_tls import client_context
+from ringstead_common.duration_text import clock_duration
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.images.reader import CutShort
 from scheduler.libvirt.calls.imports import Arrived, ImportDisks, PauseImport
@@ -31,13 +31,15 @@ REDRAW_S: Final = 0.25
 
 
 class Upload:
-    """One file. Raises RingsteadError."""
+    """The upload of one exported VM, which is made of `parts`, to a host. Its methods raise RingsteadError."""
 
     def __init__(self, parts: Sequence[Part], data: Path, config: Path | None, *, quiet: bool) -> None:
         key_file = cluster_settings(data, config).cluster_key_file
         self._access = Access(load_wire_key(key_file), client_context(key_file))
-        self._parts, self._quiet = parts, quiet
-        self._size_bytes, self._sent_bytes = sum(map(len, parts)), 0
+        self._parts = parts
+        self._quiet = quiet
+        self._size_bytes = sum(map(len, parts))
+        self._sent_bytes = 0
 
     def send(self, host: str, address: str, server_id: str, fingerprint: str, project: str = "") -> str:
         """Send what the host lacks of the file. Returns why the host has refused it, or nothing."""
@@ -55,14 +57,12 @@ class Upload:
             return damage
 
         try:
-            with first_error():
+            with progress, first_error():
                 return trio.run(run)
         except (HypervisorError, BadFile, OSError) as error:
             raise RingsteadError(str(error)) from None
         except BaseExceptionGroup:  # `first_error` has taken every other
             raise KeyboardInterrupt from None
-        finally:
-            progress.clear()
 
     async def _arrived(self, agent: Agent, call: PauseImport) -> Arrived | None:
         """Ask what an earlier attempt has sent. None unless that is the beginning of this very file."""
@@ -84,10 +84,12 @@ class Upload:
         return arrived
 
     def _say(self, text: str) -> None:
+        """Print a remark on standard error, unless the upload is quiet."""
         if not self._quiet:
             click.echo(text, err=True)
 
     async def _send(self, stream: trio.abc.Stream) -> None:
+        """Write what was not sent yet to the host's stream. If the host closes it, its answer says why."""
         with suppress(ConnectionError, trio.BrokenResourceError):
             for part in split(self._parts, self._sent_bytes)[1]:
                 if isinstance(part, Span) and isinstance(stream, trio.SocketStream):
@@ -98,34 +100,36 @@ class Upload:
                     self._sent_bytes += len(chunk)
 
     async def _send_file(self, stream: trio.SocketStream, span: Span) -> None:
+        """Send a range of a file with `sendfile`, so that its bytes are not copied through this process."""
         if stream.socket.family == socket.AF_UNIX:  # TCP tunes its own buffer
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * PIECE_BYTES)
-        offset, end = span.offset, span.offset + span.size_bytes
+        offset = span.offset
+        end = span.offset + span.size_bytes
         with open(span.open(), "rb") as file:  # noqa: ASYNC230 (the command has nothing else to do meanwhile)
             while offset < end:
                 await stream.wait_send_all_might_not_block()
                 with suppress(BlockingIOError):
-                    count = os.sendfile(
-                        stream.socket.fileno(), file.fileno(), offset, min(end - offset, 8 * PIECE_BYTES)
-                    )
+                    wanted_bytes = min(end - offset, 8 * PIECE_BYTES)
+                    count = os.sendfile(stream.socket.fileno(), file.fileno(), offset, wanted_bytes)
                     if not count:
                         raise CutShort(str(span.path))
                     offset += count
                     self._sent_bytes += count
 
     async def _show(self, progress: Progress, host: str) -> None:
-        """A log gets a line for each tenth."""
-        first_bytes, began_s = self._sent_bytes, time.monotonic()
+        """Show the upload's progress until cancelled. Outside a terminal, there is a line for each tenth."""
+        first_bytes = self._sent_bytes
+        began_s = time.monotonic()
         while not self._quiet:
-            share, left_bytes = self._sent_bytes / self._size_bytes, self._size_bytes - self._sent_bytes
-            line = f"importing to {host}: {int(share * 10) * 10}%"
+            share = self._sent_bytes / self._size_bytes
+            left_bytes = self._size_bytes - self._sent_bytes
             if not left_bytes:
-                line = f"importing to {host}: syncing the disks"
-            elif sys.stderr.isatty() and self._sent_bytes > first_bytes:
-                rate = (self._sent_bytes - first_bytes) / (time.monotonic() - began_s)
-                minutes, seconds = divmod(round(left_bytes / rate), 60)
-                line = (
-                    f"importing to {host}: {int(share * 100)}% ({rate / 2**20:.0f} MiB/s, {minutes}:{seconds:02} left)"
-                )
-            progress.show(line)
+                text = "syncing the disks"
+            elif progress.is_on_terminal and self._sent_bytes > first_bytes:
+                bytes_per_s = (self._sent_bytes - first_bytes) / (time.monotonic() - began_s)
+                time_left = clock_duration(round(left_bytes / bytes_per_s), in_minutes=True)
+                text = f"{int(share * 100)}% ({bytes_per_s / 2**20:.0f} MiB/s, {time_left} left)"
+            else:
+                text = f"{int(share * 10) * 10}%"
+            progress.show(f"importing to {host}: {text}")
             await trio.sleep(REDRAW_S)

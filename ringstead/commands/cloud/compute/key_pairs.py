@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
 from ringstead.commands.cloud.compute.first_boot import keys_in
+from ringstead.commands.cloud.printing import ColumnsOf
 from ringstead.commands.cloud.resources import delete_command, list_command
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests.guests import CreateKeyPair, DeleteKeyPair, ListKeyPairs, ShowKeyPair
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import KeyPairJson
 
 
 @click.group(cls=Group)
@@ -50,7 +54,7 @@ def create(session: Session, name: str, public_key: BinaryIO | None, private_key
 
 
 def _generate(path: Path) -> str:
-    """Write a new private key, readable by its owner only; the public key."""
+    """Write a new private key to a file that only its owner can read, and return the public key."""
     from scheduler.first_boot.keys import generate
 
     public, private = generate("ringstead")
@@ -62,16 +66,18 @@ def _generate(path: Path) -> str:
     return public.line
 
 
+_COLUMNS: ColumnsOf[KeyPairJson] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "FINGERPRINT": lambda each: each["fingerprint"],
+    "CREATED": lambda each: when_text(each["created_s"]),
+}
 list_ = list_command(
     keypair,
     ListKeyPairs,
     "List key pairs.",
-    {
-        "NAME": "name",
-        "PROJECT": "project",
-        "FINGERPRINT": "fingerprint",
-        "CREATED": lambda each: when_text(each["created_s"]),
-    },
+    lambda answer: answer["keypairs"],
+    _COLUMNS,
 )
 
 

@@ -11,10 +11,12 @@ import click
 from ringstead.commands.cloud.session import Session, task_command
 from ringstead.commands.groups import Group
 from ringstead.settings.sizes import short_size_text
+from ringstead_common.duration_text import clock_duration
 from scheduler.requests.networks import AddCard, RemoveCard
 from scheduler.requests.servers import ShowServer
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import AttachedDiskJson, NicJson, ServerJson
     from scheduler.networks.ports import NewNic
 
 network_option = click.option(
@@ -29,13 +31,19 @@ security_group_option = click.option(
 
 
 def parse_nic(written: str) -> dict[str, Any]:
-    """`lan`, `lan=10.0.0.5` or `lan=10.0.0.5,fd00::5`. A pool's own network may be called `vlan=5`."""
+    """Parse `lan`, `lan=10.0.0.5` or `lan=10.0.0.5,fd00::5` into the fields of a `NewNic`.
+
+    A pool's own network may be called `vlan=5`.
+    """
     match = re.fullmatch(r"([^=]+)=([^=.:]*[.:][^=]*)", written)
     return {"network": match[1], "addresses": match[2].split(",")} if match else {"network": written}
 
 
 def with_nics(wanted: dict[str, Any]) -> dict[str, Any]:
-    """Options with `--network` as `network` or `cards`. A single name may also be a pool's own network."""
+    """Return the options with `--network` turned into the request's field `network` or `cards`.
+
+    A single name without addresses becomes `network`, because it may also be a pool's own network.
+    """
     cards = [parse_nic(each) for each in wanted["network"]]
     if len(cards) == 1 and "addresses" not in cards[0]:
         return {**wanted, **cards[0]}
@@ -43,43 +51,47 @@ def with_nics(wanted: dict[str, Any]) -> dict[str, Any]:
 
 
 def new_nic(card: Mapping[str, Any]) -> NewNic:
+    """Return the `NewNic` for a result of `parse_nic`."""
     from scheduler.networks.ports import NewNic
 
     return NewNic(card["network"], tuple(card.get("addresses", ())))
 
 
-def addresses_text(server: dict[str, Any]) -> str:
-    """The cell of `server list`. IPv6 link-local addresses are left out, since every NIC has one."""
+def addresses_text(server: ServerJson) -> str:
+    """Return a server's addresses for `server list`. IPv6 link-local addresses are left out, since every NIC has one."""
     addresses = [each for each in server.get("addresses", ()) if not each.startswith("fe80:")]
     return ",".join(ssh_forwards(server.get("cards", ())) or addresses)
 
 
-def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
-    """The lines of `server show` about NICs, disks and the guest."""
+def status_pairs(server: ServerJson) -> Sequence[tuple[str, object]]:
+    """Return the lines of `server show` about NICs, disks and the guest."""
     if "cards" not in server:  # a controller of an earlier version
         return ()
-    runs = server["uptime_s"] is not None
-    disks = (
-        f"{d['device'] or '-'}  {short_size_text(d['size_bytes'])}  {d['name']}, on {d['storage']}"
-        for d in server["disks"]
-    )
+    uptime_s = server["uptime_s"]
+    runs = uptime_s is not None
+    no_tools = "not detected" if runs else ""
     return [
         ("addresses", ", ".join(server["addresses"])),
         *(("NIC", _nic_text(card, runs)) for card in server["cards"]),
         ("UNPROTECTED", server["filter_problem"]),
-        *(("attached disk", each) for each in disks),
-        ("guest tools", server["guest_tools"] or ("not detected" if runs else "")),
+        *(("attached disk", _disk_text(disk)) for disk in server["disks"]),
+        ("guest tools", server["guest_tools"] or no_tools),
         ("guest system", server["guest_system"]),
-        ("uptime", _uptime_text(server["uptime_s"]) if runs else ""),
+        ("uptime", "" if uptime_s is None else clock_duration(uptime_s)),
     ]
 
 
-def ssh_forwards(cards: Sequence[dict[str, Any]]) -> list[str]:
-    """Where guests without an address of their own are reached."""
+def _disk_text(disk: AttachedDiskJson) -> str:
+    return f"{disk['device'] or '-'}  {short_size_text(disk['size_bytes'])}  {disk['name']}, on {disk['storage']}"
+
+
+def ssh_forwards(cards: Sequence[NicJson]) -> list[str]:
+    """Return the forwarded local SSH ports, through which guests without an address of their own are reached."""
     return [f"ssh 127.0.0.1:{card['ssh_port']}" for card in cards if card.get("ssh_port")]
 
 
-def _nic_text(card: dict[str, Any], runs: bool) -> str:
+def _nic_text(card: NicJson, runs: bool) -> str:
+    """Describe a NIC in one line: its network, addresses and protection. `runs` says whether its server does."""
     allocated = {each.partition("/")[0] for each in card["addresses"]}
     parts = [
         f"{card['mac']} on {card['network']}",
@@ -92,12 +104,9 @@ def _nic_text(card: dict[str, Any], runs: bool) -> str:
         parts.append(f"security groups: {' + '.join(card['security_groups']) or 'none, so nothing passes'}")
     elif card["protection"] != "none":
         parts.append(card["protection"])
-    return ", ".join([*parts, *(["unplugged"] if runs and not card["plugged"] else [])])
-
-
-def _uptime_text(uptime_s: int) -> str:
-    days, rest = divmod(uptime_s, 86400)
-    return (f"{days} d " if days else "") + f"{rest // 3600}:{rest // 60 % 60:02}:{rest % 60:02}"
+    if runs and not card["plugged"]:
+        parts.append("unplugged")
+    return ", ".join(parts)
 
 
 @click.group(cls=Group)
@@ -114,7 +123,10 @@ def add(session: Session, network: str, **wanted: Any) -> None:
     """Add a NIC. Configure its address in the guest afterwards."""
     answer = session.send(AddCard(card=new_nic(parse_nic(network)), **wanted))
     session.finish(answer, "server")
-    for card in () if session.as_json else session.send(ShowServer(answer["server"]["id"]))["server"]["cards"]:
+    if session.as_json:
+        return
+    server = session.send(ShowServer(answer["server"]["id"]))["server"]
+    for card in server["cards"]:
         if card["mac"] == answer["mac"]:
             click.echo(f"NIC {_nic_text(card, runs=False)}; configure it in the guest")
 

@@ -24,7 +24,10 @@ ESCAPE: Final = b"\x1d"
 
 
 async def attach(url: str, connected: Callable[[], None]) -> bool:
-    """Until the escape key (True) or the end of the console (False). RingsteadError."""
+    """Join this terminal to the serial console at `url`, and call `connected` once it is. Raises RingsteadError.
+
+    Returns True if the user has ended it with the escape key, and False if the console has closed.
+    """
     try:
         async with open_websocket_url(url, disconnect_timeout=5) as console:
             connected()
@@ -37,10 +40,11 @@ async def attach(url: str, connected: Callable[[], None]) -> bool:
 
 
 async def _converse(console: WebSocketConnection) -> bool:
+    """Copy keys to the console and its output to the terminal. Return whether the escape key has ended that."""
     escaped = False
 
     async def send_keys() -> None:
-        """After the end of piped input, the guest's answer is still shown."""
+        """Send standard input to the console. After the end of piped input, the guest's answer is still shown."""
         nonlocal escaped
         while data := await trio.to_thread.run_sync(os.read, sys.stdin.fileno(), 4096, abandon_on_cancel=True):
             keys, escape, _ = data.partition(ESCAPE)
@@ -67,7 +71,10 @@ def _write(text: str) -> None:
 
 @contextmanager
 def _raw_terminal() -> Iterator[None]:
-    """Input that nobody has read at the end is discarded, so that the shell does not get what was meant for the guest."""
+    """Put the terminal into raw mode, and restore it afterwards.
+
+    Input that nobody has read at the end is discarded, so that the shell does not get what was meant for the guest.
+    """
     before = termios.tcgetattr(sys.stdin) if sys.stdin.isatty() else None
     try:
         if before is not None:

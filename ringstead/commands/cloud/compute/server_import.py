@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -16,12 +16,19 @@ from ringstead.errors import RingsteadError, UsageError
 from scheduler.records.hardware import CHOICES
 from scheduler.requests.server_imports import BeginImport, EndImport, FindImportHost, PlanImport
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import ImportPlanJson
+
 
 def _networks(_context: click.Context, _option: click.Parameter, written: tuple[str, ...]) -> dict[str, str]:
-    found = {source: target for source, _, target in (each.rpartition("=") for each in written)}
-    if len(found) < len(written) or not all(found.values()):
-        raise UsageError("give --network SOURCE=NAME once for each network; --dry-run shows the sources")
-    return found
+    """Parse the values of `--network` into the target network of each source. A lone name has the source ""."""
+    targets: dict[str, str] = {}
+    for each in written:
+        source, _, target = each.rpartition("=")
+        if source in targets or not target:
+            raise UsageError("give --network SOURCE=NAME once for each network; --dry-run shows the sources")
+        targets[source] = target
+    return targets
 
 
 @click.command(name="import")
@@ -70,7 +77,8 @@ def import_(session: Session, file: Path, start: bool, dry_run: bool, **options:
     for heading, notes in sorted_notes(begun["notes"]).items():
         for note in notes:
             click.echo(f"{heading.lower()}: {note}", err=True)
-    server, advice = {"name": begun["server_id"], "project": wanted["project"]}, _advice(wanted["name"])
+    server = {"name": begun["server_id"], "project": wanted["project"]}
+    advice = f"repeat the command to finish server {wanted['name']}, or delete it"
     try:
         from ringstead.commands.cloud.compute.import_upload import Upload  # slow, so it runs while the server is built
 
@@ -90,20 +98,17 @@ def import_(session: Session, file: Path, start: bool, dry_run: bool, **options:
         raise RingsteadError(f"{file}: {damage}")
     if answer["server"]["fault"]:
         click.echo(f"warning: {answer['server']['fault']}", err=True)
-    finish(session, answer | {"task": answer["task"] or None}, "server", wait=True, as_json=session.as_json)
+    finish(session, {**answer, "task": answer["task"] or None}, "server", wait=True, as_json=session.as_json)
 
 
-def _advice(name: str) -> str:
-    return f"repeat the command to finish server {name}, or delete it"
-
-
-def _show_plan(plan: dict[str, Any], as_json: bool) -> None:
+def _show_plan(plan: ImportPlanJson, as_json: bool) -> None:
+    """Print the plan of an import. Raises RingsteadError if the import would be refused."""
     from scheduler.server_import.machine import sorted_notes
 
     if as_json:
         click.echo(json.dumps(plan))
     else:
-        show_pairs(plan["lines"])
+        show_pairs([(label, text) for label, text in plan["lines"]])
         for heading, notes in sorted_notes(plan["notes"]).items():
             click.echo("\n  ".join([f"\n{heading}:", *notes]))
     if plan["problem"]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import uuid
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -31,8 +31,16 @@ from ringstead.commands.cloud.options import (
     storage_option,
     wait_option,
 )
-from ringstead.commands.cloud.printing import action_text, short, show_list, stage_text, state_text, table
-from ringstead.commands.cloud.resources import Fields, Pairs, show_command
+from ringstead.commands.cloud.printing import (
+    ColumnsOf,
+    action_text,
+    print_items,
+    short,
+    show_list,
+    stage_text,
+    state_text,
+)
+from ringstead.commands.cloud.resources import Pairs, show_command
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.when import when_text
@@ -56,6 +64,10 @@ from scheduler.requests.servers import (
     SnapshotServer,
     SwitchServer,
 )
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.servers import HostVerdictJson, ServerJson, ShownServerJson
+    from scheduler.answers.as_json.tasks import TaskJson
 
 spec_options = combined(
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
@@ -97,16 +109,21 @@ _LEAVE_ZONE = "ringstead:leave_zone"
 
 
 def _leave_zone_metadata(allowed: bool | None) -> dict[str, str]:
+    """Return the metadata that `--leave-zone` or `--no-leave-zone` stands for; none if neither was given."""
     return {} if allowed is None else {_LEAVE_ZONE: str(allowed).lower()}
 
 
 def _new_server(options: dict[str, Any], **more: Any) -> Any:
-    """The fields of the `NewServer` that `spec_options` describe. RequestError."""
+    """Return the fields of the `NewServer` that `spec_options` describe, with `more`. Raises RequestError.
+
+    They are a dictionary, because that class takes long to import.
+    """
     fields = {**with_nics(options), "disk_bytes": disk_size(options["disk_bytes"]), **more}
     return {**filled(**fields), "name": options["name"], "flavor": options["flavor"]}
 
 
 def _more_commands() -> list[click.Command]:
+    """Import and return the subcommands of `server` that are loaded only when they are needed."""
     from ringstead.commands.cloud.compute.adoption import adopt, disown
     from ringstead.commands.cloud.compute.clone import clone
     from ringstead.commands.cloud.compute.console import console, log
@@ -183,97 +200,119 @@ def create(
 @pass_session
 def list_(session: Session, **where: Any) -> None:
     """List servers."""
-    name = where.get("project")
-    servers = session.send(ListServers(**filled(**where)))["servers"]
-    if name and not servers and (project := project_id(session.data, session.config, name)) != name:
-        click.echo(f"note: project {name} has the ID {project}, which other commands need", err=True)
-        servers = session.send(ListServers(**filled(**{**where, "project": project})))["servers"]
+
+    def list_project(project: str | None) -> list[ServerJson]:
+        return session.send(ListServers(**filled(project=project, **where)))["servers"]
+
+    name = where.pop("project", None)
+    servers = list_project(name)
+    if name and not servers:
+        project = project_id(session.data, session.config, name)
+        if project != name:
+            click.echo(f"note: project {name} has the ID {project}, which other commands need", err=True)
+            servers = list_project(project)
+    columns: ColumnsOf[ServerJson] = {
+        "ID": lambda each: short(each["id"]),
+        "NAME": lambda each: each["name"],
+        "PROJECT": lambda each: each["project"],
+        "STATE": state_cell,
+        "ZONE": lambda each: zone_text(each["zone"]),
+        "HOST": _host_text,
+        "VCPUS": lambda each: each["vcpus"],
+        "MEMORY": lambda each: f"{each['memory_mib']}M",
+        "DISK": lambda each: short_size_text(each["disk_bytes"]),
+        "ADDRESSES": addresses_text,
+        "CPU": _cpu_text,
+        COLUMN: safety_cell,
+    }
     show_list(
         servers,
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "PROJECT": "project",
-            "STATE": state_cell,
-            "ZONE": lambda each: zone_text(each["zone"]),
-            "HOST": _host_text,
-            "VCPUS": "vcpus",
-            "MEMORY": lambda each: f"{each['memory_mib']}M",
-            "DISK": lambda each: short_size_text(each["disk_bytes"]),
-            "ADDRESSES": addresses_text,
-            "CPU": _cpu_text,
-            COLUMN: safety_cell,
-        },
+        columns,
         right=["VCPUS", "MEMORY", "DISK", "CPU"],
         as_json=session.as_json,
-        everywhere=lambda: session.send(ListServers(**filled(**where | {"project": ""})))["servers"],
+        everywhere=lambda: list_project(None),
     )
     note_parts(session, servers)
 
 
-def _shown_state(server: dict[str, Any]) -> str:
+def _shown_state(server: ServerJson) -> str:
+    """Return a server's state, or in its place `importing` or the reason why it has stalled."""
     if server["state"] == "building" and server.get("options", {}).get("importing"):
         return "importing"
-    return str(server["stall"]["label"] if "stall" in server else server["state"])
+    if "stall" in server:
+        return server["stall"]["label"]
+    return server["state"]
 
 
-def state_cell(server: dict[str, Any]) -> str:
-    """A server's state in a table, or why it does not run although it should."""
-    return state_text(server | {"state": _shown_state(server)}) + (", in rescue" if server.get("rescue_image") else "")
+def state_cell(server: ServerJson) -> str:
+    """Return a server's state for a table, with its task, or why it does not run although it should."""
+    text = state_text(server | {"state": _shown_state(server)})
+    return f"{text}, in rescue" if server.get("rescue_image") else text
 
 
-def _cpu_text(server: dict[str, Any]) -> str:
-    """The share of its vCPUs that is busy."""
-    cpus = (server.get("load") or {}).get("cpus")
-    return "" if cpus is None else f"{cpus / (server['vcpus'] or 1):.0%}"
+def _cpu_text(server: ServerJson) -> str:
+    """Return the busy share of a server's vCPUs in percent, or nothing if it was not measured."""
+    load = server.get("load")
+    if not load or load["cpus"] is None:
+        return ""
+    return f"{load['cpus'] / (server['vcpus'] or 1):.0%}"
 
 
-def _own_zone_text(server: dict[str, Any]) -> str:
-    if not (zone := zone_text(server["asked_zone"])):
+def _own_zone_text(server: ServerJson) -> str:
+    """Return the zone that a server has asked for, and whether it may leave it or has left it."""
+    zone = zone_text(server["asked_zone"])
+    if not zone:
         return ""
     if server.get("left_zone"):
         return f"{zone}; it returns when that zone is healthy and has room"
     may_leave = server.get("metadata", {}).get(_LEAVE_ZONE, "").lower() == "true"
-    return f"{zone}; it {'may leave' if may_leave else 'does not leave'} during a failure or maintenance"
+    verb = "may leave" if may_leave else "does not leave"
+    return f"{zone}; it {verb} during a failure or maintenance"
 
 
 _OUTDATED_SECURE_BOOT: Final = "secure boot lacks the certificates of 2023; see `server update-secure-boot --help`"
 
 
-def _host_text(server: dict[str, Any]) -> str:
-    """Its host; in brackets, why nobody knows at the moment what the server does."""
+def _host_text(server: ServerJson) -> str:
+    """Return a server's host, and in brackets why the server's present state is unknown, if it is."""
     silence = server.get("silence")
-    return f"{server['host']} ({silence})" if silence else str(server["host"])
+    return f"{server['host']} ({silence})" if silence else server["host"]
 
 
-@show_command(server, ShowServer)
-def show(found: Fields) -> Pairs:
+def _task_pair(task: TaskJson | None) -> tuple[str, str]:
+    """Return the line of `server show` about the server's task. Without one its value is empty."""
+    if not task:
+        return "at work", ""
+    label = "held" if task.get("held") else "at work"
+    return label, f"task {task['id']}: {action_text(task)}, {stage_text(task)}"
+
+
+@show_command(server, ShowServer, lambda answer: answer["server"])
+def show(found: ShownServerJson) -> Pairs:
     """Show a server."""
-    task = found["task"]
+    state = _shown_state(found)
+    options = found.get("options", {})
     return [
         ("id", found["id"]),
         ("name", found["name"]),
         ("project", found["project"]),
-        ("state", _shown_state(found)),
-        ("reason", found.get("stall", {}).get("text")),
-        ("import", "if it was interrupted, repeat it or delete the server" * (_shown_state(found) == "importing")),
+        ("state", state),
+        ("reason", found["stall"]["text"] if "stall" in found else ""),
+        ("import", "if it was interrupted, repeat it or delete the server" if state == "importing" else ""),
         ("fault", found["fault"]),
-        (
-            "held" if task and task.get("held") else "at work",
-            f"task {task['id']}: {action_text(task)}, {stage_text(task)}" if task else "",
-        ),
+        _task_pair(found["task"]),
         ("zone", zone_text(found["zone"])),
         ("own zone", _own_zone_text(found)),
         ("host", _host_text(found)),
         ("returns", "to its former host, after maintenance" if found.get("home_host") else ""),
         ("failover", found.get("failover")),
         ("not restarted", found.get("not_restarted")),
-        ("recovery", found.get("recovery", {}).get("text")),
+        ("recovery", found["recovery"]["text"] if "recovery" in found else ""),
         ("pool", found["pool"]),
         ("flavor", found["flavor"]),
         ("vCPUs", found["vcpus"]),
         ("memory", f"{found['memory_mib']}M"),
-        ("disk", disks_text(found["disk_bytes"], found.get("options", {}))),
+        ("disk", disks_text(found["disk_bytes"], options)),
         ("image", found["image"]),
         ("template", found["template"]),
         ("firmware", found.get("firmware")),
@@ -281,7 +320,7 @@ def show(found: Fields) -> Pairs:
         ("hardware", found.get("hardware")),
         ("machine type", found.get("machine_type")),
         ("ISO", found.get("iso")),
-        ("drivers ISO", found.get("options", {}).get("drivers_iso")),
+        ("drivers ISO", options.get("drivers_iso")),
         ("in rescue", found.get("rescue_image")),
         ("tags", ", ".join(found.get("tags", ()))),
         *(("metadata", f"{key}={value}") for key, value in found.get("metadata", {}).items()),
@@ -291,7 +330,7 @@ def show(found: Fields) -> Pairs:
         ("volumes", ", ".join(f"{each['name']} ({each['device']})" for each in found["volumes"])),
         ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
         *status_pairs(found),
-        *safety_pairs(found),
+        *safety_pairs(found.get("safety"), found.get("disk_safety")),
         ("restart", f"{found['restart']}, start order {found['start_order']}"),
         ("created", when_text(found["created_s"])),
     ]
@@ -306,16 +345,18 @@ def delete(session: Session, names: tuple[str, ...], project: str) -> None:
     for answer in answers:
         if session.wait:
             session.wait_for(answer["task"])
-            answer["server"]["state"] = "deleted"
-        session.finish({"server": answer["server"]} if session.wait else answer, "server")
+            session.finish({"server": {**answer["server"], "state": "deleted"}}, "server")
+        else:
+            session.finish(answer, "server")
 
 
 def _power_command(verb: str, action: str, help_text: str, hard: str = "") -> None:
-    """A command that changes the power state; with `hard` it has `--hard`."""
+    """Add a command that changes a server's power state. `action` and `hard`, for `--hard`, name a `PowerAction`."""
     hard_option = click.option("--hard", "force", is_flag=True, help="Force it, without a clean shutdown of the guest.")
+    own_options = [hard_option] if hard else []
 
     @server.command(name=verb, help=help_text)
-    @combined(click.argument("name"), *([hard_option] if hard else []), pass_session, wait_option, owner_option)
+    @combined(click.argument("name"), *own_options, pass_session, wait_option, owner_option)
     def run(session: Session, name: str, project: str, force: bool = False) -> None:
         from scheduler.drivers.hypervisor import PowerAction
 
@@ -414,16 +455,13 @@ def place(session: Session, explain: bool, **wanted: Any) -> None:
         click.echo(f"{answer['chosen']}{alternates}")
     if explain and not session.as_json:
         click.echo()
-        rows = [
-            [
-                zone_text(each["zone"]),
-                each["host"],
-                each["verdict"],
-                "" if each["score"] is None else f"{each['score']:.3f}",
-                " ".join(map(zone_text, each["reason"].split(" "))),
-            ]
-            for each in answer["hosts"]
-        ]
-        table(["ZONE", "HOST", "VERDICT", "SCORE", "WHY"], rows, right=["SCORE"])
+        columns: ColumnsOf[HostVerdictJson] = {
+            "ZONE": lambda each: zone_text(each["zone"]),
+            "HOST": lambda each: each["host"],
+            "VERDICT": lambda each: each["verdict"],
+            "SCORE": lambda each: "" if each["score"] is None else f"{each['score']:.3f}",
+            "WHY": lambda each: " ".join(map(zone_text, each["reason"].split(" "))),
+        }
+        print_items(answer["hosts"], columns, right=["SCORE"])
     if answer["chosen"] is None:
         click.get_current_context().exit(1)

@@ -16,8 +16,6 @@ import shlex
 import shutil
 import socket
 import sys
-import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,11 +25,12 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.following import Progress
 from ringstead.commands.cloud.options import given, project_option
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.options import config_option, data_option
 from ringstead.errors import RingsteadError, UsageError
 from ringstead_common.messages import short
+from ringstead_common.waiting import polls
 from scheduler.requests.images import ShowImage
 from scheduler.requests.pools import ListPools
 from scheduler.requests.servers import ShowServer
@@ -58,20 +57,34 @@ class Way:
 
 
 def ways_to(server: ServerDetails, switch: Path | None) -> Iterator[Way]:
-    """The most promising first. A guest reports its own addresses, so those that would lead to this machine are left out."""
-    for card in server.status.cards if server.status else ():
+    """Yield the ways to a guest's SSH server, the most promising first. `switch` is that of `ringstead up`, if any."""
+    if server.status is None:
+        return
+    for card in server.status.cards:
         if card.ssh_port:
             yield Way("127.0.0.1", card.ssh_port)
             continue
-        for text in (*card.floating, *(card.addresses or card.reported)):
-            with suppress(ValueError):
-                address = ipaddress.ip_address(text.partition("/")[0])
-                plain = getattr(address, "ipv4_mapped", None) or address
-                if "%" not in text and not (plain.is_loopback or plain.is_link_local or plain.is_unspecified):
-                    if switch is None or card.floating or not card.network_id or address in _switch_network():
-                        yield Way(str(address), switch=switch)
-                    elif server.host:
-                        yield _through_host(str(address), switch.with_name(server.host), card.network_id)
+        fixed = card.addresses or card.reported
+        for text in (*card.floating, *fixed):
+            address = _remote_address(text)
+            if address is None:
+                continue
+            if switch is None or card.floating or not card.network_id or address in _switch_network():
+                yield Way(str(address), switch=switch)
+            elif server.host:
+                yield _through_host(str(address), switch.with_name(server.host), card.network_id)
+
+
+def _remote_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Parse a guest's address. Return None if it is invalid or would lead to this machine: a guest can report any."""
+    try:
+        address = ipaddress.ip_address(text.partition("/")[0])
+    except ValueError:
+        return None
+    plain = getattr(address, "ipv4_mapped", None) or address
+    if "%" in text or plain.is_loopback or plain.is_link_local or plain.is_unspecified:
+        return None
+    return address
 
 
 def _switch_network() -> ipaddress.IPv4Network:
@@ -81,14 +94,17 @@ def _switch_network() -> ipaddress.IPv4Network:
 
 
 def _through_host(address: str, host: Path, network_id: str) -> Way:
-    """From the address of the subnet's DHCP server. The connection ends when the server leaves the host."""
+    """Return the way through the network's namespace on a host, from the address of the subnet's DHCP server.
+
+    The connection ends when the server leaves the host.
+    """
     from scheduler.libvirt.network.sites import namespace_of
 
     return Way(address, switch=host, namespace=namespace_of("network", network_id).name)
 
 
 def _answers(way: Way) -> bool:
-    """Whether an SSH server sends its greeting. QEMU accepts connections to a forwarded port long before the guest does."""
+    """Return whether an SSH server sends its greeting. QEMU accepts connections to a forwarded port long before that."""
     from ringstead.one_machine.hosts.entering import connect_inside
 
     with suppress(OSError):
@@ -104,7 +120,8 @@ def _answers(way: Way) -> bool:
 
 def _require_running(server: ServerDetails) -> None:
     """Raises RingsteadError unless the server runs, or has a task that may start it."""
-    name, state = server.record.name, server.record.state.value
+    name = server.record.name
+    state = server.record.state.value
     if server.task is None and state != "active":
         verb = {"stopped": "start", "paused": "resume", "suspended": "resume"}.get(state, "show")
         raise RingsteadError(f"server {name} is {state}; run `ringstead server {verb} {name}`")
@@ -113,50 +130,63 @@ def _require_running(server: ServerDetails) -> None:
 def _await_guest(
     controller: Controller, server: ServerDetails, switch: Path | None, timeout_s: float
 ) -> tuple[ServerDetails, Way]:
-    """Without a timeout, the first address is taken untried. Raises RingsteadError."""
-    name, progress = server.record.name, Progress()
-    try:
-        while True:
+    """Wait until the guest's SSH server answers. Return the server as it is then, and the way. Raises RingsteadError.
+
+    With a timeout of 0, the first way is taken untried.
+    """
+    name = server.record.name
+    with Progress() as progress:
+        for round_number, _ in enumerate(polls(timeout_s, POLL_S)):
+            if round_number:
+                server, _snapshots = controller.send(ShowServer(server.record.id), typed=True)
             _require_running(server)
             ways = list(ways_to(server, switch))
-            if way := next((way for way in ways if not timeout_s or _answers(way)), None):
-                return server, way
-            if ways:
-                awaited = f"SSH at {ways[0].address} port {ways[0].port}"
-            else:
-                awaited = "an address" if server.task is None else f"task {server.task.id}"
-            if time.monotonic() - progress.began >= timeout_s:
-                raise RingsteadError(
-                    f"server {name}: gave up waiting for {awaited} after {timeout_s:g} s; "
-                    f"`ringstead server log {name}` shows how its guest boots, and --timeout waits longer"
-                )
-            progress.show(f"{name}: waiting for {awaited}")
-            threading.Event().wait(POLL_S)
-            server, _ = controller.send(ShowServer(server.record.id), typed=True)
-    finally:
-        progress.clear()
+            for way in ways:
+                if not timeout_s or _answers(way):
+                    return server, way
+            awaited = _awaited_text(server, ways)
+            if timeout_s:
+                progress.show(f"{name}: waiting for {awaited}")
+    raise RingsteadError(
+        f"server {name}: gave up waiting for {awaited} after {timeout_s:g} s; "
+        f"`ringstead server log {name}` shows how its guest boots, and --timeout waits longer"
+    )
+
+
+def _awaited_text(server: ServerDetails, ways: Sequence[Way]) -> str:
+    """Return what is missing for a login: the SSH server, the end of a task, or an address."""
+    if ways:
+        return f"SSH at {ways[0].address} port {ways[0].port}"
+    if server.task is not None:
+        return f"task {server.task.id}"
+    return "an address"
 
 
 def _login_user(controller: Controller, server: ServerDetails) -> str:
-    """The user that the server's image names; empty if the image names none, or is gone."""
+    """Return the user that the server's image names; empty if the image names none, or is gone."""
     record = server.record
-    with suppress(RingsteadError):
-        if image := record.rescue_image or record.image_id:
-            user = controller.send(ShowImage(image, record.project), typed=True).record.properties.get(
-                "os_admin_user", ""
-            )
-            return user if _USER.fullmatch(user) else ""
-    return ""
+    image_id = record.rescue_image or record.image_id
+    if not image_id:
+        return ""
+    try:
+        image = controller.send(ShowImage(image_id, record.project), typed=True)
+    except RingsteadError:
+        return ""
+    user = image.record.properties.get("os_admin_user", "")
+    return user if _USER.fullmatch(user) else ""
 
 
 def _file_option(name: str, path: Path) -> str:
-    """ssh splits the value at blanks, and expands % in it."""
+    """Return an ssh option whose value is a path. It is quoted, because ssh splits a value at blanks and expands % in it."""
     text = str(path).replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
     return f'{name}="{text}"'
 
 
 def options_of_up(folder: HostsFolder, server: ServerDetails, way: Way) -> list[str]:
-    """Host keys go by server and installation: addresses are used again, and a rebuilt or rescued guest has a new key."""
+    """Return the ssh options for a guest of `ringstead up`: the cluster's key, its known hosts, and the proxy for `way`.
+
+    Host keys go by server and installation: addresses are used again, and a rebuilt or rescued guest has a new key.
+    """
     alias = ".".join(dict.fromkeys(filter(None, (server.record.id, server.instance_id))))
     options = [
         _file_option("IdentityFile", folder.key_file),
@@ -176,7 +206,7 @@ def options_of_up(folder: HostsFolder, server: ServerDetails, way: Way) -> list[
 
 
 def _hosts_of_up(data: Path, config: Path | None, server: ServerDetails) -> HostsFolder | None:
-    """The folder of the hosts of `ringstead up`, if the server is on one of them or is not placed yet."""
+    """Return the folder of the hosts of `ringstead up` if the server is on one of them or not placed yet; else None."""
     from ringstead.one_machine.hosts.folder import HostsFolder
     from ringstead.one_machine.layout import LIBVIRT, DataDirectory, load_shape
     from ringstead.services.controller.own_hosts import POOL
@@ -188,13 +218,12 @@ def _hosts_of_up(data: Path, config: Path | None, server: ServerDetails) -> Host
 
 
 def _refuse_simulated(controller: Controller, data: Path, server: ServerDetails) -> None:
+    """Raise RingsteadError if the server is in a simulated pool, where it has no guest."""
     from ringstead.one_machine.layout import DataDirectory, is_simulated, load_shape
 
     shape = load_shape(DataDirectory(data))
-    if any(
-        pool.name == server.pool and is_simulated(shape, pool.record.url)
-        for pool in controller.send(ListPools(), typed=True)
-    ):
+    pools = controller.send(ListPools(), typed=True)
+    if any(pool.name == server.pool and is_simulated(shape, pool.record.url) for pool in pools):
         raise RingsteadError(
             f"server {server.record.name} is simulated and has no guest; `ringstead up --hypervisor libvirt` runs real ones"
         )
@@ -236,7 +265,8 @@ def ssh(
         raise UsageError(f"{short(user)!r} is not a user name")
     if (program := shutil.which("ssh")) is None:
         raise RingsteadError("ssh is missing: apt-get install openssh-client")
-    controller, data = Controller(data, config), data.absolute()
+    controller = Controller(data, config)
+    data = data.absolute()
     server, _ = controller.send(ShowServer(name, **given(project=project)), typed=True)
     folder = _hosts_of_up(data, config, server)
     if folder is None and config is None:
@@ -245,7 +275,14 @@ def ssh(
     server, way = _await_guest(controller, server, switch, timeout_s)
     user = user or _login_user(controller, server)
     # ssh takes the first value of an option, so the user's come first.
-    options = [*options, *(options_of_up(folder, server, way) if folder else ())]
-    options += [f"User={user}"] * bool(user) + [f"Port={way.port}"] * (way.port != SSH_PORT)
-    arguments = [*(("-i", identity) if identity else ()), *(word for option in options for word in ("-o", option))]
+    options = list(options)
+    if folder:
+        options += options_of_up(folder, server, way)
+    if user:
+        options.append(f"User={user}")
+    if way.port != SSH_PORT:
+        options.append(f"Port={way.port}")
+    arguments = ["-i", identity] if identity else []
+    for option in options:
+        arguments += ["-o", option]
     os.execv(program, ["ssh", *arguments, "--", way.address, *command])

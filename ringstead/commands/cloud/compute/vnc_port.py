@@ -27,12 +27,18 @@ from ringstead.services.controller.websocket_relay import relay
 PASSWORD_S_MAX: Final = 300.0
 """A viewer asks its user for the password after it has connected."""
 CONSOLE_S_MAX: Final = 30.0
-_NO_PASSWORD, _PASSWORD = 1, 2
-_VERSION_3, _VERSION_7, _VERSION_8 = b"RFB 003.003\n", b"RFB 003.007\n", b"RFB 003.008\n"
+_NO_PASSWORD: Final = 1
+_PASSWORD: Final = 2
+_VERSION_3: Final = b"RFB 003.003\n"
+_VERSION_7: Final = b"RFB 003.007\n"
+_VERSION_8: Final = b"RFB 003.008\n"
 
 
 class VncPort:
-    """`new_url` blocks, and gives the console's URL with a fresh token. `tell` prints a line for the user."""
+    """A local TCP port that lets VNC viewers with `password` through to a server's console.
+
+    `new_url` blocks, and returns the console's URL with a fresh token. `tell` prints a line for the user.
+    """
 
     def __init__(self, new_url: Callable[[], str], tell: Callable[[str], None]) -> None:
         self._new_url = new_url
@@ -52,6 +58,7 @@ class VncPort:
         await trio.serve_listeners(self._serve, listeners)
 
     async def _serve(self, viewer: trio.SocketStream) -> None:
+        """Authenticate one viewer, and relay between it and the console. Failures are told, not raised."""
         try:
             with trio.fail_after(PASSWORD_S_MAX):
                 await self._authenticate(viewer)
@@ -71,6 +78,7 @@ class VncPort:
             self._tell("a connection was interrupted")
 
     async def _authenticate(self, viewer: trio.SocketStream) -> None:
+        """Do the server's side of the RFB handshake with a password. Raises RingsteadError if that is wrong."""
         await viewer.send_all(_VERSION_8)
         version = await _receive(viewer, len(_VERSION_8))
         if not version.startswith(b"RFB "):
@@ -92,7 +100,10 @@ class VncPort:
 
 
 async def _greet(console: WebSocketConnection) -> None:
-    """Version 3.3, which every server speaks. It sends nothing more until the viewer has spoken."""
+    """Do the client's side of the RFB handshake with the console, in version 3.3, which every server speaks.
+
+    The console sends nothing more until the viewer has spoken.
+    """
 
     async def receive(length: int) -> bytes:
         data = b""
@@ -107,6 +118,7 @@ async def _greet(console: WebSocketConnection) -> None:
 
 
 async def _receive(stream: trio.SocketStream, length: int) -> bytes:
+    """Read exactly `length` bytes. Raises EOFError."""
     data = b""
     while len(data) < length:
         if not (piece := await stream.receive_some(length - len(data))):

@@ -83,12 +83,17 @@ def image_pull(
             {field: getattr(each, field) for field in ("name", "title", "user", "site", "url")}
             for each in CATALOGUE.values()
         ]
-        show_list(rows, {"IMAGE": "name", "USER": "user", "SITE": "site"}, as_json=session.as_json)
+        show_list(
+            rows,
+            {"IMAGE": lambda each: each["name"], "USER": lambda each: each["user"], "SITE": lambda each: each["site"]},
+            as_json=session.as_json,
+        )
         return
     if entry is None:
         raise UsageError(f"name an image: {', '.join(CATALOGUE)}")
     image = cloud_image(entry).mirrored(mirror)
-    name, expected = name or image.name, Checksum.parse(checksum) if checksum else None
+    name = name or image.name
+    expected = Checksum.parse(checksum) if checksum else None
     found = _imported(session, name, image.name)
     try:
         with scratch_folder() as folder:
@@ -109,18 +114,22 @@ def image_pull(
 
 
 def _imported(controller: Controller, name: str, source: str) -> ImageRecord | None:
-    """The cloud's image of that name, if an earlier run has made it. Raises RingsteadError if the name cannot be used."""
+    """Return the cloud's image of that name if an earlier run has made it from `source`, or None if the name is free.
+
+    Raises RingsteadError if another image has the name, or if that image is not ready.
+    """
     from scheduler.images.publishers import SOURCE
     from scheduler.records.types import ImageState
     from scheduler.transactions.operations import check_name
 
     check_name("image", name)
-    found = next(
-        (each for each in controller.send(ListImages(), typed=True) if each.name == name and not each.project), None
-    )
-    if found is not None and found.properties.get(SOURCE) != source:
+    images = controller.send(ListImages(), typed=True)
+    found = next((each for each in images if each.name == name and not each.project), None)
+    if found is None:
+        return None
+    if found.properties.get(SOURCE) != source:
         raise RingsteadError(f"another image is called {name!r} already; delete it, or use --name")
-    if found is not None and found.state is not ImageState.READY:
+    if found.state is not ImageState.READY:
         raise RingsteadError(f"image {name} is in state {found.state.value}; delete it and try again")
     return found
 

@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import errno
 import os
-import sys
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 import trio
@@ -21,6 +20,7 @@ import trio
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import cluster_settings, open_cluster, run_command
 from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.services.controller.images import PIECE_BYTES, StoreImages
 from ringstead.settings.config import ProxyConfig
@@ -28,12 +28,15 @@ from scheduler.errors import RequestError
 from scheduler.images.download import Checksum, download, is_url, public_part
 from scheduler.images.formats import BadImage
 from scheduler.images.library import ImageUnreadable
-from scheduler.images.prepare import Prepared, Progress, prepare
+from scheduler.images.prepare import Prepared, prepare
 from scheduler.images.scratch import scratch_folder as scratch_folder
 from scheduler.records.compute.templates import DataDisk
 from scheduler.records.types import Firmware
 from scheduler.requests.images import ListImages, RegisterImage
 from scheduler.transactions.operations import check_name
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.images import RegisteredImageJson
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,19 +52,22 @@ class Upload:
     min_ram_mib: int = 0
 
 
-def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> dict[str, Any]:
-    """The controller's answer. Raises RingsteadError."""
-    controller, checksum = Controller(data, config), _check(wanted)
+def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> RegisteredImageJson:
+    """Download, verify, convert, store and register an image. Return the controller's answer. Raises RingsteadError."""
+    controller = Controller(data, config)
+    checksum = _check(wanted)
     images = controller.send(ListImages())["images"]  # the service checks the name too, but only after the upload
     if any(each["name"] == wanted.name and not each.get("project") for each in images):
         raise RingsteadError(f"there is an image {wanted.name!r} already")
-    settings, progress = cluster_settings(data, config), Steps(quiet)
+    settings = cluster_settings(data, config)
+    progress = Steps(quiet)
     shown = public_part(wanted.source) if is_url(wanted.source) else wanted.source
     try:
         with scratch_folder() as folder:
             path = Path(wanted.source)
             if is_url(wanted.source):
-                download(wanted.source, path := Path(folder, "download"), partial(progress, "downloading"))
+                path = Path(folder, "download")
+                download(wanted.source, path, partial(progress, "downloading"))
             if checksum is not None:
                 checksum.verify(path, partial(progress, "verifying"))
             prepared = prepare(path, Path(folder), wanted.format, progress)
@@ -81,7 +87,7 @@ def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> d
 
 
 def _check(wanted: Upload) -> Checksum | None:
-    """What can be refused before a byte is read."""
+    """Raise UsageError for what can be refused before a byte is read. Return the parsed checksum, if one was given."""
     if is_url(wanted.source) and wanted.checksum is None:
         raise UsageError("an image from a URL needs --checksum sha256:HEX, as its publisher gives it")
     if not is_url(wanted.source) and not os.path.isfile(wanted.source):
@@ -96,14 +102,16 @@ def _check(wanted: Upload) -> Checksum | None:
 
 
 def _store(
-    controller: Controller, settings: ProxyConfig, wanted: Upload, prepared: Prepared, progress: Progress
-) -> dict[str, Any]:
+    controller: Controller, settings: ProxyConfig, wanted: Upload, prepared: Prepared, progress: Steps
+) -> RegisteredImageJson:
+    """Save an image's disks as objects, and register it. If it is refused, the objects are deleted again."""
     stored: list[tuple[DataDisk, str]] = []
 
     async def save() -> None:
         async with open_cluster(settings) as cluster:
             for disk in prepared.disks:
-                name, pieces = f"image-{uuid.uuid4()}", _pieces(disk.path, partial(progress, "uploading"))
+                name = f"image-{uuid.uuid4()}"
+                pieces = _pieces(disk.path, partial(progress, "uploading"))
                 size_bytes, md5 = await StoreImages(ObjectStore(cluster)).save(name, pieces)
                 stored.append((DataDisk(name, size_bytes, disk.disk_bytes), md5))
 
@@ -114,8 +122,9 @@ def _store(
 
     try:
         run_command(save)
-        (root, md5), further = stored[0], tuple(disk for disk, _ in stored[1:])
-        registered: dict[str, Any] = controller.send(
+        root, md5 = stored[0]
+        further = tuple(disk for disk, _ in stored[1:])
+        return controller.send(
             RegisterImage(
                 wanted.name,
                 prepared.format,
@@ -129,7 +138,7 @@ def _store(
                 wanted.min_ram_mib,
             )
         )
-        return registered
+
     except ClusterDown:
         raise  # the image may be registered
     except (RingsteadError, ImageUnreadable, OSError):
@@ -139,8 +148,10 @@ def _store(
 
 
 async def _pieces(path: Path, progress: Callable[[float], None]) -> AsyncIterator[bytes]:
+    """Yield a file's content in pieces, and tell `progress` the share that is done."""
     async with await trio.open_file(path, "rb") as file:
-        size_bytes, sent = os.fstat(file.fileno()).st_size, 0
+        size_bytes = os.fstat(file.fileno()).st_size
+        sent = 0
         while piece := await file.read(PIECE_BYTES):
             yield piece
             sent += len(piece)
@@ -148,20 +159,15 @@ async def _pieces(path: Path, progress: Callable[[float], None]) -> AsyncIterato
 
 
 class Steps:
-    """Progress on standard error: one line that is rewritten on a terminal, a line for each step elsewhere."""
+    """Shows the steps of an upload. Call it with a step and the share of it that is done, which only a terminal gets."""
 
     def __init__(self, quiet: bool) -> None:
-        self._quiet = quiet
-        self._terminal = sys.stderr.isatty() and not quiet
-        self._shown = ""
+        self._progress = Progress(quiet=quiet, timed=False)
 
     def __call__(self, step: str, done: float | None) -> None:
-        share = "" if done is None else f" {done:.0%}"
-        line = f"\r\x1b[K{step}{share}" if self._terminal else f"{step}\n"
-        if line != self._shown and not self._quiet:
-            click.echo(line, nl=False, err=True)
-        self._shown = line
+        if done is not None and self._progress.is_on_terminal:
+            step += f" {done:.0%}"
+        self._progress.show(step)
 
     def clear(self) -> None:
-        if self._terminal:
-            click.echo("\r\x1b[K", nl=False, err=True)
+        self._progress.clear()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -10,14 +10,17 @@ from ringstead.commands.cloud.compute.changes import firmware_option
 from ringstead.commands.cloud.compute.hardware import hardware_options, take_hardware
 from ringstead.commands.cloud.image import image_sources
 from ringstead.commands.cloud.options import given
-from ringstead.commands.cloud.printing import short
-from ringstead.commands.cloud.resources import Fields, Pairs, delete_command, list_command, show_command
+from ringstead.commands.cloud.printing import ColumnsOf, short
+from ringstead.commands.cloud.resources import Pairs, delete_command, list_command, show_command
 from ringstead.commands.cloud.session import Session, finish, task_command
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.images import CaptureImage, DeleteImage, ListImages, ShowImage
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.images import ImageJson, ShownImageJson
 
 
 @click.group(cls=Group, commands=[image_sources.image_demo, image_sources.image_pull])
@@ -66,28 +69,26 @@ def image_create(
         if checksum or firmware or image_format not in ("auto", "raw", "vhd"):
             raise UsageError("a server's disk is saved as raw or vhd, without --checksum and --firmware")
         wanted = given(format=None if image_format == "auto" else image_format)
-        answer = session.send(
-            CaptureImage(name, project, server, public=True, properties=hardware.properties(), **wanted)
-        )
-        session.finish(answer, "image")
+        request = CaptureImage(name, project, server, public=True, properties=hardware.properties(), **wanted)
+        session.run(request, "image")
         return
     from ringstead.commands.cloud.image.image_upload import Upload, upload
 
     assert file is not None
-    answer = upload(
-        Upload(name, file, image_format, checksum, firmware or "", hardware.properties()),
-        session.data,
-        session.config,
-        quiet=session.as_json,
-    )
+    source = Upload(name, file, image_format, checksum, firmware or "", hardware.properties())
+    answer = upload(source, session.data, session.config, quiet=session.as_json)
     finish(session, answer, "image", wait=True, as_json=session.as_json)
 
 
-@show_command(image, ShowImage, options=[])
-def image_show(found: Fields) -> Pairs:
+@show_command(image, ShowImage, lambda answer: answer["image"], options=[])
+def image_show(found: ShownImageJson) -> Pairs:
     """Show an image, and the storage that caches it."""
     return [
-        *((field, found[field]) for field in ("id", "name", "state", "fault", "firmware")),
+        ("id", found["id"]),
+        ("name", found["name"]),
+        ("state", found["state"]),
+        ("fault", found["fault"]),
+        ("firmware", found["firmware"]),
         ("format", _format_text(found)),
         ("size", short_size_text(found["size_bytes"])),
         ("disks", ", ".join(short_size_text(each) for each in (found["disk_bytes"], *found["data_disk_bytes"]))),
@@ -96,23 +97,25 @@ def image_show(found: Fields) -> Pairs:
     ]
 
 
-def _format_text(image: dict[str, Any]) -> str:
-    return "template" if image.get("template") else str(image["format"])
+def _format_text(image: ImageJson) -> str:
+    return "template" if image.get("template") else image["format"]
 
 
+_COLUMNS: ColumnsOf[ImageJson] = {
+    "ID": lambda each: short(each["id"]),
+    "NAME": lambda each: each["name"],
+    "STATE": lambda each: each["state"],
+    "FORMAT": _format_text,
+    "SIZE": lambda each: short_size_text(each["size_bytes"]),
+    "DISK": lambda each: short_size_text(each["disk_bytes"]),
+    "CREATED": lambda each: when_text(each["created_s"]),
+}
 image_list = list_command(
     image,
     ListImages,
     "List images.",
-    {
-        "ID": lambda each: short(each["id"]),
-        "NAME": "name",
-        "STATE": "state",
-        "FORMAT": _format_text,
-        "SIZE": lambda each: short_size_text(each["size_bytes"]),
-        "DISK": lambda each: short_size_text(each["disk_bytes"]),
-        "CREATED": lambda each: when_text(each["created_s"]),
-    },
+    lambda answer: answer["images"],
+    _COLUMNS,
     options=[],
     right=["SIZE", "DISK"],
 )

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.resources import Fields, list_command
+from ringstead.commands.cloud.printing import ColumnsOf
+from ringstead.commands.cloud.resources import list_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from scheduler.requests.images import ListTemplates, SetTemplate
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.images import TemplateJson
 
 
 @click.group(cls=Group)
@@ -17,15 +21,24 @@ def template() -> None:
     """Templates of the pools, and who may use them. Imported templates are images."""
 
 
-def _users(found: Fields) -> str:
-    return "all projects" if found["visibility"] == "public" else ", ".join(("administrators", *found["projects"]))
+def _users(found: TemplateJson) -> str:
+    """Return who may use a template."""
+    if found["visibility"] == "public":
+        return "all projects"
+    return ", ".join(("administrators", *found["projects"]))
 
 
+_COLUMNS: ColumnsOf[TemplateJson] = {
+    "NAME": lambda each: each["name"],
+    "POOLS": lambda each: ", ".join(each["pools"]),
+    "USABLE BY": _users,
+}
 list_ = list_command(
     template,
     ListTemplates,
     "List the pools' templates.",
-    {"NAME": "name", "POOLS": lambda each: ", ".join(each["pools"]), "USABLE BY": _users},
+    lambda answer: answer["answer"],
+    _COLUMNS,
     options=[
         click.option("--project", metavar="NAME", default="", help="Only those that this project's members may use.")
     ],
@@ -44,6 +57,8 @@ def set_(session: Session, name: str, public: bool | None, **projects: Any) -> N
     """Set who may create servers from a template. This applies to the templates of that name in all pools."""
     from scheduler.records.types import Visibility
 
-    visibility = None if public is None else Visibility.PUBLIC if public else Visibility.PRIVATE
+    visibility = None
+    if public is not None:
+        visibility = Visibility.PUBLIC if public else Visibility.PRIVATE
     found = session.send(SetTemplate(name, visibility, **projects))["answer"]
     session.say({"template": found}, f"template {found['name']} is usable by {_users(found)}")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 from typing import Any, Final
 
 import click
@@ -11,6 +10,7 @@ import click
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from ringstead_common.waiting import pause
 
 RETRY_S: Final = 0.5
 
@@ -65,13 +65,16 @@ def promote(session: Session, keep_local: bool) -> None:
     while not role["active"]:
         if role["token"] != first["token"]:
             raise RingsteadError(f"{role['holder']} is still running; stop it first")
-        threading.Event().wait(RETRY_S)
+        pause(RETRY_S)
         role = _ask_to_promote(session, keep_local)
     _show(role, session.as_json)
 
 
 def _ask_to_promote(session: Session, keep_local: bool) -> dict[str, Any]:
-    """One attempt. Fetching a large database takes longer than an answer may, and goes on meanwhile."""
+    """Ask this machine's controller to take over, and return its role afterwards.
+
+    Fetching a large database takes longer than an answer may. It goes on meanwhile, so the question is repeated.
+    """
     while True:
         try:
             return session.ask("controller.promote", keep_local=keep_local)
@@ -81,5 +84,6 @@ def _ask_to_promote(session: Session, keep_local: bool) -> dict[str, Any]:
 
 
 def _show(role: dict[str, Any], as_json: bool) -> None:
+    """Print a controller's role, without its lease's token."""
     del role["token"]
     click.echo(json.dumps(role) if as_json else f"this controller {role['text']}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -12,13 +13,13 @@ import click
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.options import filled, given, wait_option
-from ringstead.commands.cloud.printing import say, short, show_list, show_pairs, table
+from ringstead.commands.cloud.printing import ColumnsOf, say, short, show_list, show_pairs
 from ringstead.commands.cloud.resources import list_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.cloud.stats import host_stats
 from ringstead.commands.cloud.when import Duration
 from ringstead.commands.groups import Group
-from ringstead.commands.output import count_text, zone_text
+from ringstead.commands.output import count_text, print_table, zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.hosts import (
@@ -36,6 +37,7 @@ from scheduler.requests.hosts import (
 from scheduler.requests.pools import ListPools
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.hosts import ClaimsJson, DrainJson, HostJson, RebalanceJson, ZoneJson
     from scheduler.records.infrastructure.bmcs import BmcRecord
 
 BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
@@ -69,13 +71,14 @@ def host_set(session: Session, name: str, vcpu_ratio: float | None, **bmc: Any) 
     request = _bmc_request(name, **bmc)
     if request is None and vcpu_ratio is None:
         raise UsageError("nothing to set: give --vcpu-ratio, --bmc or --fence-after; see --help")
-    answer, text = dict[str, Any](), f"host {name} is set"
+    answer: dict[str, object] = {}
+    text = f"host {name} is set"
     if request is not None:
         found = session.send(request, typed=True)
         answer = {"bmc": found.bmc and asdict(found.bmc)}
         text += f"; it is fenced {_fencing_text(found.bmc)}"
     if vcpu_ratio is not None:
-        answer |= session.send(SetHost(name, vcpu_ratio))
+        answer.update(session.send(SetHost(name, vcpu_ratio)))
     session.say(answer, text)
 
 
@@ -92,10 +95,11 @@ def _bmc_request(
     no_bmc: bool,
     fence_after: int | None,
 ) -> SetHostBmc | None:
+    """Return the request that the BMC options of `host set` stand for, or None without any. It may ask for the password."""
     from scheduler.bmc.login import BmcAddress
 
     verify = verify_setting((fingerprint,) if fingerprint else (), ca_file, insecure, system_ca)
-    new_login = bmc_password or (bmc, bmc_user, bmc_password_file, verify) != (None,) * 4
+    new_login = bmc_password or any(option is not None for option in (bmc, bmc_user, bmc_password_file, verify))
     if no_bmc:
         if new_login or fence_after:
             raise UsageError("--no-bmc cannot be combined with other BMC options")
@@ -104,19 +108,28 @@ def _bmc_request(
         return None
     if bmc is not None:
         BmcAddress.parse(bmc)
-    what = f"password of the BMC of {name}"
-    password = (
-        read_password(what, bmc_password_file, BMC_PASSWORD_VARIABLE, "--bmc-password-file") if new_login else None
-    )
+    password = None
+    if new_login:
+        what = f"password of the BMC of {name}"
+        password = read_password(what, bmc_password_file, BMC_PASSWORD_VARIABLE, "--bmc-password-file")
     return SetHostBmc(name, bmc, bmc_user, password, verify, fence_after)
 
 
 def _fencing_text(bmc: BmcRecord | None) -> str:
+    """Return how and when a host with this BMC is fenced."""
     if bmc is None:
         return "only with `host fence --is-off`"
-    return f"through {bmc.url}, " + (
-        f"after {bmc.fence_after_s:.0f} s of silence" if bmc.fence_after_s else "on request"
-    )
+    if bmc.fence_after_s:
+        return f"through {bmc.url}, after {bmc.fence_after_s:.0f} s of silence"
+    return f"through {bmc.url}, on request"
+
+
+def _memory_text(claims: ClaimsJson) -> str:
+    return f"{claims['memory_mib']}/{claims['memory_limit_mib']}M"
+
+
+def _vcpus_text(claims: ClaimsJson) -> str:
+    return f"{claims['vcpus']}/{claims['vcpu_limit']}"
 
 
 @host.command(name="show")
@@ -125,28 +138,36 @@ def _fencing_text(bmc: BmcRecord | None) -> str:
 def host_show(session: Session, name: str) -> None:
     """Show a host and its fencing. For a dead host, it shows how to recover servers that have a disk there."""
     fencing = session.send(ShowHostFencing(name), typed=True)
-    found = next((each for each in session.send(ListHosts())["hosts"] if each["id"] == fencing.host_id), None)
+    hosts = session.send(ListHosts())["hosts"]
+    found = next((each for each in hosts if each["id"] == fencing.host_id), None)
     if found is None:
         raise RingsteadError(f"host {fencing.host} is in no pool that answers; see `ringstead pool list`")
-    found["failover"] = [*(f"server {each.server} {each.text}" for each in fencing.failovers), *fencing.failover_notes]
+    failovers = [f"server {each.server} {each.text}" for each in fencing.failovers]
+    failovers += fencing.failover_notes
     if session.as_json:
-        click.echo(json.dumps({**found, **{key: asdict(fencing)[key] for key in ("bmc", "obstacle", "stranded")}}))
+        fields = asdict(fencing)
+        shown = {key: fields[key] for key in ("bmc", "obstacle", "stranded")}
+        click.echo(json.dumps({**found, "failover": failovers, **shown}))
         return
     advice = f"if it is dead, `ringstead host fence {found['name']}` restarts its servers"
     if fencing.can_evacuate:
         advice = f"`ringstead host evacuate {found['name']}` restarts its servers on the ring; the others need a fence"
     show_pairs(
         [
-            *((key, found[key]) for key in ("id", "name")),
+            ("id", found["id"]),
+            ("name", found["name"]),
             ("zone", zone_text(found["zone"])),
-            *((key, found[key]) for key in ("pool", "state", "problem", "servers")),
-            ("memory", f"{found['memory_mib']}/{found['memory_limit_mib']}M"),
-            ("vCPUs", f"{found['vcpus']}/{found['vcpu_limit']}"),
+            ("pool", found["pool"]),
+            ("state", found["state"]),
+            ("problem", found["problem"]),
+            ("servers", found["servers"]),
+            ("memory", _memory_text(found)),
+            ("vCPUs", _vcpus_text(found)),
             ("CPU", found.get("cpu", "")),
             ("tags", ", ".join(found["tags"])),
             ("fencing", _fencing_text(fencing.bmc)),
             ("not fenced", fencing.obstacle),
-            *(("failover", line) for line in found["failover"]),
+            *(("failover", line) for line in failovers),
             ("next", advice if found["state"] == "silent" and found["servers"] else ""),
             *(("stranded", f"server {each.name}: {each.recovery.text}") for each in fencing.stranded),
         ]
@@ -177,34 +198,43 @@ def fence(session: Session, name: str, is_off: bool) -> None:
 def host_list(session: Session, zone: str | None) -> None:
     """List hosts with their allocated resources."""
     hosts = session.send(ListHosts(**filled(zone=zone)))["hosts"]
-    show_list(
-        hosts,
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "ZONE": lambda each: zone_text(each["zone"]),
-            "POOL": "pool",
-            "TYPE": lambda each: each.get("hypervisor", ""),
-            "STATE": "state",
-            "SERVERS": "servers",
-            "MEMORY": lambda each: f"{each['memory_mib']}/{each['memory_limit_mib']}M",
-            "VCPUS": lambda each: f"{each['vcpus']}/{each['vcpu_limit']}",
-            **({"CPU": "cpu"} if any(each.get("cpu") for each in hosts) else {}),
-        },
-        right=["SERVERS", "MEMORY", "VCPUS"],
-        as_json=session.as_json,
-    )
+    columns: dict[str, Callable[[HostJson], object]] = {
+        "ID": lambda each: short(each["id"]),
+        "NAME": lambda each: each["name"],
+        "ZONE": lambda each: zone_text(each["zone"]),
+        "POOL": lambda each: each["pool"],
+        "TYPE": lambda each: each.get("hypervisor", ""),
+        "STATE": lambda each: each["state"],
+        "SERVERS": lambda each: each["servers"],
+        "MEMORY": _memory_text,
+        "VCPUS": _vcpus_text,
+    }
+    if any(each.get("cpu") for each in hosts):
+        columns["CPU"] = lambda each: each["cpu"]
+    show_list(hosts, columns, right=["SERVERS", "MEMORY", "VCPUS"], as_json=session.as_json)
+    if session.as_json:
+        return
     for each in hosts:
-        if each.get("problem") and each["state"] != "pool down" and not session.as_json:
-            subject = f"host {each['name']}"
-            prefix = "" if each["problem"].startswith(f"{subject} ") else f"{subject}: "
-            click.echo(f"ringstead: {prefix}{each['problem']}", err=True)
-    for each in () if session.as_json or zone else session.send(ListPools())["pools"]:
-        if each["problem"] and not each["hosts"]:
-            click.echo(f"ringstead: the hosts of pool {each['name']} are not listed: {each['problem']}", err=True)
+        if each.get("problem") and each["state"] != "pool down":
+            click.echo(f"ringstead: {_problem_text(each)}", err=True)
+    if zone:
+        return
+    for pool in session.send(ListPools())["pools"]:
+        if pool["problem"] and not pool["hosts"]:
+            click.echo(f"ringstead: the hosts of pool {pool['name']} are not listed: {pool['problem']}", err=True)
+
+
+def _problem_text(host: HostJson) -> str:
+    """Return a host's problem as a line that begins with the host's name, which some problems do already."""
+    subject = f"host {host['name']}"
+    if host["problem"].startswith(f"{subject} "):
+        return host["problem"]
+    return f"{subject}: {host['problem']}"
 
 
 def _host_switch(verb: str, help_text: str, done: str) -> None:
+    """Add the command `host enable` or `host disable`. `done` is what it says of the host afterwards."""
+
     @host.command(name=verb, help=help_text)
     @click.argument("name")
     @pass_session
@@ -242,21 +272,22 @@ def rebalance(session: Session, zone: str | None, dry_run: bool) -> None:
 
     Servers that asked for a zone stay in it; those with snapshots or in an affinity group stay where they are.
     """
-    answer = session.send(Rebalance(**given(zone=zone), dry_run=dry_run))
-    task = answer["task"]
+    plan = session.send(Rebalance(**given(zone=zone), dry_run=dry_run))
+    task_id = plan["task"]
     if not session.as_json:
-        _show_plan(answer)
-    if session.wait and task is not None:
-        answer = {**answer, "task": session.wait_for(int(task))}
-    if session.as_json:
-        click.echo(json.dumps(answer))
-    elif task is not None and session.wait:
-        click.echo(f"load is balanced: {count_text(answer['task']['moved'], 'server')} moved")
-    elif task is not None:
-        click.echo(f"task {task} is running; follow it with `ringstead task wait {task}`")
+        _show_plan(plan)
+    if task_id is None:
+        if session.as_json:
+            click.echo(json.dumps(plan))
+    elif session.wait:
+        task = session.wait_for(task_id)
+        session.say({**plan, "task": task}, f"load is balanced: {count_text(task['moved'], 'server')} moved")
+    else:
+        session.say(plan, f"task {task_id} is running; follow it with `ringstead task wait {task_id}`")
 
 
-def _show_plan(plan: dict[str, Any]) -> None:
+def _show_plan(plan: RebalanceJson) -> None:
+    """Print the moves of a rebalance, and what they do for the fullest host."""
     if not plan["moves"]:
         click.echo("there is nothing to move: no host is far above the mean, or no move would help")
         return
@@ -264,20 +295,20 @@ def _show_plan(plan: dict[str, Any]) -> None:
         [each["server"], each["from"], each["to"], short_size_text(each["copied_bytes"]), each["wave"]]
         for each in plan["moves"]
     ]
-    table(["SERVER", "FROM", "TO", "COPIED", "WAVE"], rows, right=["COPIED", "WAVE"])
-    highest = [max(plan[when].values(), default=0.0) for when in ("before", "after")]
-    click.echo(f"the fullest host goes from {highest[0]:.0%} to {highest[1]:.0%}")
+    print_table(["SERVER", "FROM", "TO", "COPIED", "WAVE"], rows, right=["COPIED", "WAVE"])
+    before = max(plan["before"].values(), default=0.0)
+    after = max(plan["after"].values(), default=0.0)
+    click.echo(f"the fullest host goes from {before:.0%} to {after:.0%}")
 
 
-def report_drain(controller: Controller, answer: dict[str, Any], what: str, *, wait: bool, as_json: bool) -> None:
-    """Print what becomes of emptying hosts."""
+def report_drain(controller: Controller, answer: DrainJson, what: str, *, wait: bool, as_json: bool) -> None:
+    """Print the number of the task that empties `what`, a host or zone. With `wait`, follow it and print its result."""
+    task_id = answer["task"]
     if not wait:
-        text = f"{what} is being emptied: task {answer['task']}; `ringstead task wait {answer['task']}` waits"
-        say(answer, text, as_json=as_json)
+        say(answer, f"{what} is being emptied: task {task_id}; `ringstead task wait {task_id}` waits", as_json=as_json)
         return
-    state = controller.follow(int(answer["task"]), quiet=as_json)
-    text = f"{what} is empty: {count_text(state['moved'], 'server')} moved"
-    click.echo(json.dumps({**answer, "task": state}) if as_json else text)
+    task = controller.follow(task_id, quiet=as_json)
+    say({**answer, "task": task}, f"{what} is empty: {count_text(task['moved'], 'server')} moved", as_json=as_json)
 
 
 @click.group(cls=Group)
@@ -285,18 +316,20 @@ def az() -> None:
     """Availability zones."""
 
 
+_ZONE_COLUMNS: ColumnsOf[ZoneJson] = {
+    "ZONE": lambda each: zone_text(each["zone"]),
+    "POOLS": lambda each: ", ".join(each["pools"]),
+    "HOSTS UP": lambda each: f"{each['hosts_up']}/{each['hosts']}",
+    "SERVERS": lambda each: each["servers"],
+    "MEMORY": _memory_text,
+    "VCPUS": _vcpus_text,
+}
 az_list = list_command(
     az,
     ListZones,
     "List availability zones with their capacity.",
-    {
-        "ZONE": lambda each: zone_text(each["zone"]),
-        "POOLS": lambda each: ", ".join(each["pools"]),
-        "HOSTS UP": lambda each: f"{each['hosts_up']}/{each['hosts']}",
-        "SERVERS": "servers",
-        "MEMORY": lambda each: f"{each['memory_mib']}/{each['memory_limit_mib']}M",
-        "VCPUS": lambda each: f"{each['vcpus']}/{each['vcpu_limit']}",
-    },
+    lambda answer: answer["zones"],
+    _ZONE_COLUMNS,
     options=[],
     right=["HOSTS UP", "SERVERS", "MEMORY", "VCPUS"],
 )

@@ -9,7 +9,6 @@ import json
 import os
 import re
 import shutil
-import sys
 import textwrap
 import time
 from collections import Counter
@@ -22,9 +21,12 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session, pass_session
-from ringstead.commands.output import count_text, duration_text
+from ringstead.commands.output import count_text
 from ringstead.errors import UsageError
+from ringstead_common.control_characters import replace_unprintable
+from ringstead_common.duration_text import short_duration
 from scheduler.requests.pools import CheckPool, ExercisePool, WatchExercise
 
 if TYPE_CHECKING:
@@ -65,14 +67,17 @@ def pool_check(session: Session, name: str, exercise: bool, image: str, sr: str,
     if (image or sr) and not exercise:
         raise UsageError("--image and --sr need --exercise")
     if exercise and report is None:
-        report = Path(f"pool-check-{re.sub(r'[^A-Za-z0-9_.-]', '_', name)[:60]}-{time.strftime('%Y%m%d-%H%M%S')}.json")
+        safe_name = re.sub(r"[^A-Za-z0-9_.-]", "_", name)[:60]
+        report = Path(f"pool-check-{safe_name}-{time.strftime('%Y%m%d-%H%M%S')}.json")
     if report is not None and not os.access(report if report.exists() else report.parent, os.W_OK):
         raise UsageError(f"cannot write {report.absolute()}; name another file with --report")
     screen = _Screen(quiet=session.as_json)
     screen.status(f"checking pool {name}")
     try:
         checked = session.send(CheckPool(name), typed=True)
-        started = session.send(ExercisePool(name, image, sr), typed=True) if exercise and checked.usable else None
+        started = None
+        if exercise and checked.usable:
+            started = session.send(ExercisePool(name, image, sr), typed=True)
     finally:
         screen.status("")
     complete = False
@@ -92,16 +97,25 @@ def pool_check(session: Session, name: str, exercise: bool, image: str, sr: str,
 
 
 def _follow(controller: Controller, progress: ExerciseProgress, screen: _Screen) -> None:
-    """Until it has ended. Ctrl-C stops its steps, and is raised after the removal; a second one does not wait for that."""
-    before, stop, step, since = len(screen.findings), False, "", time.monotonic()
+    """Show an exercise's findings and steps until it has ended.
+
+    Ctrl-C stops its steps, and is raised after the scratch objects are removed. A second one does not wait for that.
+    """
+    check_count = len(screen.findings)
+    stop = False
+    step = ""
+    step_began_s = time.monotonic()
     while not progress.ended:
         try:
             progress = controller.send(WatchExercise(progress.task_id, stop), typed=True)
-            screen.add(progress.findings[len(screen.findings) - before :])
+            shown_count = len(screen.findings) - check_count
+            screen.add(progress.findings[shown_count:])
             if progress.step != step:
-                step, since = progress.step, time.monotonic()
+                step = progress.step
+                step_began_s = time.monotonic()
+            elapsed = short_duration(time.monotonic() - step_began_s, coarse=True)
             share = f", {progress.step_done:.0%}" if 0 < progress.step_done < 1 else ""
-            screen.status(f"{step or 'waiting for the controller'} ({duration_text(time.monotonic() - since)}{share})")
+            screen.status(f"{step or 'waiting for the controller'} ({elapsed}{share})")
         except KeyboardInterrupt:
             screen.status("")
             if stop:
@@ -119,18 +133,24 @@ class _Screen:
     def __init__(self, *, quiet: bool) -> None:
         self.findings: list[Finding] = []
         self._quiet = quiet
+        self._progress = Progress(timed=False)
 
     def status(self, line: str) -> None:
-        if sys.stderr.isatty():
-            click.echo(f"\r\x1b[K{line[: _width()]}", nl=False, err=True)
+        """Replace the line below the findings. Outside a terminal there is none."""
+        if self._progress.is_on_terminal:
+            self._progress.show(line[: _width()])
 
     def add(self, findings: Sequence[Finding]) -> None:
+        """Keep findings and print them, with a heading before each new area."""
         for finding in findings:
             is_new_area = not self.findings or self.findings[-1].area != finding.area
             self.findings.append(finding)
-            if not self._quiet:
-                self.status("")
-                click.echo("\n".join([click.style(finding.area, bold=True)] * is_new_area + _lines(finding)))
+            if self._quiet:
+                continue
+            self._progress.clear()
+            if is_new_area:
+                click.echo(click.style(finding.area, bold=True))
+            click.echo("\n".join(_lines(finding)))
 
 
 def _width() -> int:
@@ -138,9 +158,9 @@ def _width() -> int:
 
 
 def _wrapped(text: str, indent: str) -> list[str]:
-    printable = "".join(each if each.isprintable() else "?" for each in text)
+    """Return text as indented lines that fit the terminal, with `?` for each unprintable character."""
     return textwrap.wrap(
-        printable,
+        replace_unprintable(text, "?"),
         _width(),
         initial_indent=indent,
         subsequent_indent=indent,
@@ -150,14 +170,20 @@ def _wrapped(text: str, indent: str) -> list[str]:
 
 
 def _lines(finding: Finding) -> list[str]:
+    """Return the lines that show a finding: its status, what was seen, and the remedy."""
     text = f"{finding.subject or '(no name)'}: {finding.seen}" if finding.seen else finding.subject
-    first, *rest = _wrapped(text + f" ({duration_text(finding.took_s)})" * (finding.took_s >= _SLOW_S), _INDENT)
+    if finding.took_s >= _SLOW_S:
+        text += f" ({short_duration(finding.took_s, coarse=True)})"
+    lines = _wrapped(text, _INDENT)
     status = click.style(f"{finding.status.value:9}", fg=_COLOURS[finding.status.value])
-    return [f"  {status}{first.lstrip()}", *rest, *_wrapped(finding.remedy and f"Remedy: {finding.remedy}", _INDENT)]
+    lines[0] = f"  {status}{lines[0].lstrip()}"
+    if finding.remedy:
+        lines += _wrapped(f"Remedy: {finding.remedy}", _INDENT)
+    return lines
 
 
 def _document(pool: str, findings: Sequence[Finding], *, exercised: bool, complete: bool) -> dict[str, Any]:
-    """The report, which `--json` prints too."""
+    """Return the report, which `--json` prints too."""
     from importlib.metadata import version
 
     counts = Counter(each.status.value for each in findings)
@@ -173,6 +199,7 @@ def _document(pool: str, findings: Sequence[Finding], *, exercised: bool, comple
 
 
 def _summary(document: dict[str, Any], report: Path | None, *, exercise: bool) -> str:
+    """Return the last lines for people: the counts of findings, and where the report is."""
     counts = document["counts"]
     problems = f"{count_text(counts['failure'], 'failure')}, {count_text(counts['warning'], 'warning')}"
     lines = ["", f"pool {document['pool']}: {problems}, {counts['ok']} ok, {counts['skipped']} skipped"]

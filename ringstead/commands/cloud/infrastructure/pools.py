@@ -5,20 +5,23 @@ from __future__ import annotations
 import json
 import os
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from ringstead.commands.cloud.infrastructure.pool_check import pool_check
 from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
 from ringstead.commands.cloud.options import combined
-from ringstead.commands.cloud.printing import short
+from ringstead.commands.cloud.printing import ColumnsOf, short
 from ringstead.commands.cloud.resources import delete_command, list_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from scheduler.requests.pools import AddPool, ListPools, Reconcile, RemovePool, SetPool
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.hosts import PoolJson
 
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
 
@@ -75,7 +78,8 @@ def pool_add(
     elif zone is None:
         raise UsageError("a XenAPI pool is in an availability zone: give --zone z2")
     else:
-        user, password = "root" if user is None else user, _password(name, password_file)
+        user = "root" if user is None else user
+        password = _password(name, password_file)
     answer = session.send(AddPool(name, url, user or "", password, zone or "", verify))
     found = answer["pool"]
     where = f" in {zone_text(found['zone'])}" if found["zone"] else ""
@@ -86,22 +90,24 @@ def _password(name: str, file: Path | None) -> str:
     return read_password(f"password of pool {name}", file, PASSWORD_VARIABLE, "--password-file")
 
 
+_COLUMNS: ColumnsOf[PoolJson] = {
+    "ID": lambda each: short(each["id"]),
+    "NAME": lambda each: each["name"],
+    "ZONE": lambda each: zone_text(each["zone"]),
+    "URL": lambda each: each["url"],
+    "VERIFY": lambda each: each["verify"].partition(":")[0],
+    "STATE": lambda each: each["state"],
+    "HOSTS": lambda each: each["hosts"],
+    "VMS": lambda each: each["vms"],
+    "VERSION": lambda each: each["version"],
+    "PROBLEM": lambda each: each["problem"],
+}
 pool_list = list_command(
     pool,
     ListPools,
     "List pools.",
-    {
-        "ID": lambda each: short(each["id"]),
-        "NAME": "name",
-        "ZONE": lambda each: zone_text(each["zone"]),
-        "URL": "url",
-        "VERIFY": lambda each: each["verify"].partition(":")[0],
-        "STATE": "state",
-        "HOSTS": "hosts",
-        "VMS": "vms",
-        "VERSION": "version",
-        "PROBLEM": "problem",
-    },
+    lambda answer: answer["pools"],
+    _COLUMNS,
     options=[],
     right=["HOSTS", "VMS"],
 )
@@ -190,15 +196,17 @@ def reconcile(session: Session, fix: bool) -> None:
         for each in found:
             end = "mended" if each["mended"] else each["obstacle"] or _prospect(each["remedy"])
             click.echo(f"{each['kind']}: {each['text']} [{end}]")
-        for each in answer["foreign"]:
-            copy = f", a copy of {each['copy_of']}" if each["copy_of"] else ""
-            click.echo(f"foreign: {each['noun']} {each['name']} ({each['uuid']}) in {each['pool']}{copy} [left alone]")
+        for foreign in answer["foreign"]:
+            what = f"{foreign['noun']} {foreign['name']} ({foreign['uuid']}) in {foreign['pool']}"
+            if foreign["copy_of"]:
+                what += f", a copy of {foreign['copy_of']}"
+            click.echo(f"foreign: {what} [left alone]")
     if left:
         click.get_current_context().exit(1)
 
 
 def _prospect(remedy: str) -> str:
-    """What would become of a difference that nobody has tried to mend yet."""
+    """Return what `--fix` would do about a difference with this remedy, or that it is left for the operator."""
     from scheduler.lifecycle.observed.reconcile import Remedy
 
     return f"left {remedy}" if remedy == Remedy.LOOK.value else f"--fix would {remedy}"

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.following import Progress
 from ringstead.commands.cloud.options import cloud_command
-from ringstead.commands.cloud.printing import table
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.when import Duration
+from ringstead.commands.output import print_table
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
@@ -58,15 +58,13 @@ def rehearse(name: str, duration_s: int, yes: bool, data: Path, config: Path | N
     click.echo("Servers that restart lose their memory. Clients of that zone's own addresses get errors.", err=True)
     if not yes and not (sys.stdin.isatty() and click.confirm("Go ahead?", err=True)):
         raise RingsteadError("nothing was cut off; --yes starts the drill")
-    progress = Progress()
-    try:
+    with Progress() as progress:
         seen = with_store(data, config, lambda store: ZoneDrill(settings, store, zone).run(duration_s, progress.show))
-    finally:
-        progress.clear()
     _report(name, seen, as_json)
 
 
 def _report(zone: str, seen: Rehearsal, as_json: bool) -> None:
+    """Print the results of a drill, and exit with its code."""
     lines = list(seen.lines())
     passed = all(ok for _, _, ok in lines)
     if as_json:
@@ -77,5 +75,5 @@ def _report(zone: str, seen: Rehearsal, as_json: bool) -> None:
             f"The drill has {'passed' if passed else 'FAILED'}. Zone {zone} was cut off for {seen.cut_s:.0f} s.\n"
         )
         rows = [(subject, ("ok", "green") if ok else ("FAILED", "red"), text) for subject, text, ok in lines]
-        table(["SUBJECT", "RESULT", "WHAT HAPPENED"], rows)
+        print_table(["SUBJECT", "RESULT", "WHAT HAPPENED"], rows, right=())
     click.get_current_context().exit(0 if passed else EXIT_FAILED)

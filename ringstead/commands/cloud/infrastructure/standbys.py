@@ -15,7 +15,7 @@ from proxy.store.data_format import has_format_4
 from proxy.store.model import StoreError
 from ring.ring import Ring
 from ringstead.commands.access import cluster_settings, open_store, run_command
-from ringstead.commands.cloud.printing import table
+from ringstead.commands.output import print_table
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.controllers.choice import AUTOMATIC, MANUAL, Controllers, survives_a_node
 from ringstead.node.controllers.roles import ControllerState, list_controllers, local_role, settle
@@ -32,7 +32,8 @@ def show(data: Path, as_json: bool) -> None:
         with suppress(StoreError, ClusterDown):
             async with open_store(settings) as store:
                 registry = Registry(store)
-                members, stored = (await registry.read()).members, await registry.controllers.read_degraded()
+                members = (await registry.read()).members
+                stored = await registry.controllers.read_degraded()
                 states = await list_controllers(store, members, settings.cluster_key_file)
                 return role, states, _notes(stored, members, states, store.cluster.rings[-1])
         if not role:
@@ -47,17 +48,19 @@ def show(data: Path, as_json: bool) -> None:
     if role:
         click.echo(f"this controller {role['text']}")
     if states:
-        columns = ("node", "address", "zone", "state", "failover")
-        table(columns, [[getattr(one, column) for column in columns] for one in states])
+        rows = [(one.node, one.address, one.zone, one.state, one.failover) for one in states]
+        print_table(("node", "address", "zone", "state", "failover"), rows, right=())
     for note in notes:
         click.echo(note)
 
 
 def _notes(stored: Controllers, members: Sequence[Member], states: Sequence[ControllerState], ring: Ring) -> list[str]:
+    """Return the remarks below the table: no active controller, failover that could be automatic, settings that differ."""
     notes = []
     if all(one.state != "active" for one in states):
         notes += ["No controller is active.", *(f"On {one.node}, it {one.text}" for one in states)]
-    if stored.policy != MANUAL and not stored.obstacle(members) and all(one.failover != AUTOMATIC for one in states):
+    may_be_automatic = stored.policy != MANUAL and not stored.obstacle(members)
+    if may_be_automatic and all(one.failover != AUTOMATIC for one in states):
         notes.append(
             "`ringstead controller failover automatic` lets a standby take over by itself."
             if survives_a_node(ring)
@@ -75,7 +78,8 @@ def set_failover(data: Path, mode: str) -> None:
     async def change() -> None:
         async with open_store(settings) as store:
             registry = Registry(store)
-            members, stored = (await registry.read_confirmed()).members, await registry.controllers.read()
+            members = (await registry.read_confirmed()).members
+            stored = await registry.controllers.read()
             if not has_format_4(store.cluster):
                 raise RingsteadError("upgrade all nodes and run `ringstead upgrade finish` first")
             if obstacle := stored.obstacle(members):

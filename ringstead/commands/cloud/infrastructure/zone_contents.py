@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, TypedDict
 
 import numpy as np
 
@@ -26,14 +26,57 @@ from scheduler.placement.resources import zone_name
 from scheduler.pools.placement_requests import parse_zone
 from scheduler.requests.hosts import ShowZone
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.hosts import ZoneContentsJson
 
-def gather(session: Session, name: str) -> dict[str, Any]:
-    """Both halves of the answer. A controller that is away leaves its half unknown, and the other is still told."""
+
+class DataLoss(TypedDict):
+    """What the loss of a zone would do to partitions. `down` is None if no device has answered."""
+
+    partitions: int
+    gone: int
+    below_majority: int
+    one_fewer: int
+    untouched: int
+    repairs: int
+    obstacle: str
+    down: Sequence[str] | None
+    verdict: str
+    storage_policies: Sequence[str]
+
+
+class ZoneData(TypedDict):
+    """What the ring has in a zone."""
+
+    devices: list[dict[str, object]]
+    replicas: int
+    replicas_all: int
+    fragment_bytes: int | None
+    loss: DataLoss
+
+
+class ZoneReport(TypedDict):
+    """A zone as `--json` prints it. If `compute` is None, `compute_problem` says why."""
+
+    zone: str
+    data: ZoneData
+    compute: ZoneContentsJson | None
+    compute_problem: str
+
+
+class ControllerLoss(TypedDict):
+    harmless: bool
+    lines: list[str]
+
+
+def gather(session: Session, name: str) -> ZoneReport:
+    """Return what the ring and the controller have in a zone. Without a controller, the ring's half is still there."""
     wanted = parse_zone(name)
     if wanted is None:
         raise UsageError("name a zone: z2")
     stored = _data_of(wanted, session.data, session.config)
-    compute, problem = None, ""
+    compute = None
+    problem = ""
     try:
         compute = session.send(ShowZone(name))
     except UsageError as error:
@@ -45,11 +88,11 @@ def gather(session: Session, name: str) -> dict[str, Any]:
     return {"zone": zone_name(wanted), "data": stored, "compute": compute, "compute_problem": problem}
 
 
-def controllers_without(name: str, data: Path, config: Path | None) -> dict[str, Any]:
-    """No lines in a cluster without nodes, whose controller is in no zone."""
+def controllers_without(name: str, data: Path, config: Path | None) -> ControllerLoss:
+    """Return what the loss of a zone would do to the controllers. That of a cluster without nodes is in no zone."""
     settings = cluster_settings(data, config)
 
-    async def ask() -> dict[str, Any]:
+    async def ask() -> ControllerLoss:
         async with open_cluster(settings) as cluster:
             answer = await controllers_without_zone(settings, ObjectStore(cluster), name)
         return {"harmless": answer.may_stop, "lines": [answer.reason] if answer.reason else []}
@@ -58,8 +101,8 @@ def controllers_without(name: str, data: Path, config: Path | None) -> dict[str,
     return run_command(ask) if is_node else {"harmless": True, "lines": []}
 
 
-def _data_of(wanted: tuple[int, int], data: Path, config: Path | None) -> dict[str, Any]:
-    """What the ring has in the zone, and what it would mean to lose it."""
+def _data_of(wanted: tuple[int, int], data: Path, config: Path | None) -> ZoneData:
+    """Return what the ring has in the zone, and what it would mean to lose it."""
     settings = service_settings(data, config, "controller") if config else Target(data).settings()
     ring = load_ring(settings.ring_file)
     devices = [device for device in ring.devices if device is not None and device.kind == "disk"]
@@ -92,6 +135,7 @@ def _data_of(wanted: tuple[int, int], data: Path, config: Path | None) -> dict[s
 
 
 def _loss(ring: Ring, lost: Collection[int], down: Collection[int]) -> Loss:
+    """Return what happens to the partitions if the devices `lost` are lost while the devices `down` are down."""
     devices = [device for device in ring.devices if device is not None]
     settings = Settings(part_power=ring.part_power, replicas=ring.replica_count, seed=ring.seed, min_part_hours=0)
     return loss_of(Design(settings, Topology.of(devices)), ring, lost, int(time.time()) // 60, down)

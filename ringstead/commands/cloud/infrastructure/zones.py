@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,12 +17,14 @@ from ringstead.commands.cloud.compute.servers import state_cell
 from ringstead.commands.cloud.infrastructure.hosts import az_list, report_drain
 from ringstead.commands.cloud.infrastructure.rehearse import rehearse
 from ringstead.commands.cloud.options import wait_option
-from ringstead.commands.cloud.printing import table
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
-from ringstead.commands.output import count_text, zone_text
+from ringstead.commands.output import count_text, print_table, zone_text
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.hosts import DrainZone, EnableZone
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.hosts import RoomJson, ZoneContentsJson
 
 
 @click.group(cls=Group, commands=[az_list, rehearse])
@@ -41,17 +43,19 @@ def zone_show(session: Session, name: str) -> None:
     if session.as_json:
         click.echo(json.dumps(answer))
         return
-    data_part, compute = answer["data"], answer["compute"]
+    stored = answer["data"]
+    compute = answer["compute"]
     click.echo(f"zone {zone_text(answer['zone'])}")
-    click.echo(
-        f"data     {count_text(len(data_part['devices']), 'device')}, "
-        f"{data_part['replicas']:,} of {data_part['replicas_all']:,} replicas of partitions"
-        + (f", about {short_size_text(size)} of fragments" if (size := data_part["fragment_bytes"]) else "")
-    )
+    devices = count_text(len(stored["devices"]), "device")
+    line = f"data     {devices}, {stored['replicas']:,} of {stored['replicas_all']:,} replicas of partitions"
+    if stored["fragment_bytes"]:
+        line += f", about {short_size_text(stored['fragment_bytes'])} of fragments"
+    click.echo(line)
     if compute is None:
         click.echo(f"servers  unknown: {answer['compute_problem']}")
         return
-    click.echo(f"hosts    {len(compute['hosts'])} ({sum(host['state'] == 'up' for host in compute['hosts'])} up)")
+    up_count = sum(host["state"] == "up" for host in compute["hosts"])
+    click.echo(f"hosts    {len(compute['hosts'])} ({up_count} up)")
     click.echo(f"servers  {len(compute['servers'])}")
     total_bytes = sum(each["size_bytes"] for each in compute["volumes"])
     total = f" ({short_size_text(total_bytes)} in total)" if total_bytes else ""
@@ -62,14 +66,14 @@ def zone_show(session: Session, name: str) -> None:
             [each["name"], each["project"], state_cell(each), each["host"], each["group"]]
             for each in compute["servers"]
         ]
-        table(["SERVER", "PROJECT", "STATE", "HOST", "GROUP"], rows)
+        print_table(["SERVER", "PROJECT", "STATE", "HOST", "GROUP"], rows, right=())
     if compute["volumes"]:
         click.echo()
         rows = [
             [each["name"], each["project"], short_size_text(each["size_bytes"]), each["server"]]
             for each in compute["volumes"]
         ]
-        table(["VOLUME", "PROJECT", "SIZE", "SERVER"], rows, right=["SIZE"])
+        print_table(["VOLUME", "PROJECT", "SIZE", "SERVER"], rows, right=["SIZE"])
 
 
 @zone.command(name="lose")
@@ -84,9 +88,9 @@ def zone_lose(session: Session, name: str) -> None:
     from ringstead.commands.cloud.infrastructure.zone_contents import controllers_without, gather
 
     answer = gather(session, name)
-    answer["controllers"] = controllers_without(answer["zone"], session.data, session.config)
+    controllers = controllers_without(answer["zone"], session.data, session.config)
     if session.as_json:
-        click.echo(json.dumps(answer))
+        click.echo(json.dumps({**answer, "controllers": controllers}))
         return
     lost = answer["data"]["loss"]
     click.echo(f"without zone {zone_text(answer['zone'])}")
@@ -115,44 +119,58 @@ def zone_lose(session: Session, name: str) -> None:
         _print_part("servers", [f"unknown: {answer['compute_problem']}"])
     else:
         _print_compute(answer["compute"])
-    _print_part("controllers", answer["controllers"]["lines"])
+    _print_part("controllers", controllers["lines"])
 
 
 def _print_part(title: str, lines: Collection[str]) -> None:
+    """Print a title with its lines indented below it, or nothing if there are no lines."""
     from ringstead.processes.findings import printable
 
     if lines:
         click.echo("\n  ".join((title, *map(printable, lines))))
 
 
-def _print_compute(compute: dict[str, Any]) -> None:
-    """Controllers of earlier releases give no `loss`."""
+def _print_compute(compute: ZoneContentsJson) -> None:
+    """Print what the loss of a zone would do to its servers, volumes and routers."""
     from scheduler.pools.safety.words import listed
 
-    loss = compute.get("loss")
+    loss = compute.get("loss")  # controllers of earlier releases send none
     running = [each["name"] for each in compute["servers"] if each["state"] in ("active", "paused")]
-    stopped = f"{len(running):,} would stop" + (f": {listed(running)}" if running else "")
-    _print_part("servers", [stopped, *(loss["servers"]["lines"] if loss else ())])
+    server_lines = [f"{len(running):,} would stop"]
+    if running:
+        server_lines[0] += f": {listed(running)}"
+    if loss:
+        server_lines += loss["servers"]["lines"]
+    _print_part("servers", server_lines)
     for group in compute["groups"]:
         fate = "keeps a majority" if group["majority"] else "LOSES ITS MAJORITY"
         click.echo(f"  group {group['name']} {fate}: {group['left']} of {group['members']} members left")
-    room = compute["room"]
-    enough = "have room for" if room["enough"] else "DO NOT HAVE ROOM for"
-    if not room["enough"] and all(room[f"free_{unit}"] >= room[f"needed_{unit}"] for unit in ("memory_mib", "vcpus")):
-        enough = "have room in total, but CANNOT TAKE all of"
-    click.echo(
-        f"  the other zones {enough} them: {room['needed_memory_mib']}M and "
-        f"{count_text(room['needed_vcpus'], 'vCPU')} needed, {room['free_memory_mib']}M and {room['free_vcpus']} free"
-    )
+    click.echo(f"  {_room_text(compute['room'])}")
+
     ring = compute.get("ring_disks")
     click.echo("volumes outside the ring" if ring else "volumes")
     size_bytes = sum(each["size_bytes"] for each in compute["volumes"])
-    click.echo(
-        f"  {len(compute['volumes'])} would be unreachable" + (f", {short_size_text(size_bytes)}" if size_bytes else "")
-    )
+    size = f", {short_size_text(size_bytes)}" if size_bytes else ""
+    click.echo(f"  {len(compute['volumes'])} would be unreachable{size}")
     if ring:
         _print_part("ring disks", ring["lines"] or ["none has a copy there"])
-    _print_part("routers and load balancers", loss["routers"]["lines"] if loss else ())
+    if loss:
+        _print_part("routers and load balancers", loss["routers"]["lines"])
+
+
+def _room_text(room: RoomJson) -> str:
+    """Return the sentence that says whether the other zones can take a zone's servers."""
+    has_memory = room["free_memory_mib"] >= room["needed_memory_mib"]
+    has_vcpus = room["free_vcpus"] >= room["needed_vcpus"]
+    if room["enough"]:
+        verdict = "have room for"
+    elif has_memory and has_vcpus:
+        verdict = "have room in total, but CANNOT TAKE all of"
+    else:
+        verdict = "DO NOT HAVE ROOM for"
+    needed = f"{room['needed_memory_mib']}M and {count_text(room['needed_vcpus'], 'vCPU')} needed"
+    free = f"{room['free_memory_mib']}M and {room['free_vcpus']} free"
+    return f"the other zones {verdict} them: {needed}, {free}"
 
 
 @zone.command()
@@ -161,9 +179,8 @@ def _print_compute(compute: dict[str, Any]) -> None:
 @pass_session
 def drain(session: Session, name: str) -> None:
     """Move all servers out of a zone, with their disks. Its hosts take none until `zone enable`."""
-    report_drain(
-        session, session.send(DrainZone(name)), f"zone {zone_text(name)}", wait=session.wait, as_json=session.as_json
-    )
+    answer = session.send(DrainZone(name))
+    report_drain(session, answer, f"zone {zone_text(name)}", wait=session.wait, as_json=session.as_json)
 
 
 @zone.command()

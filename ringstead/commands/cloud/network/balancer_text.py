@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.printing import Columns, show_pairs, table
-from ringstead.commands.cloud.resources import Fields
-from ringstead.commands.output import count_text
+from ringstead.commands.cloud.printing import ColumnsOf, show_pairs
+from ringstead.commands.output import count_text, print_table
 from ringstead.settings.sizes import decimal_size_text
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.balancers import BalancerPartsJson, BalancerRecordJson, BalancerStateJson
     from scheduler.answers.networks import BalancerDetails
     from scheduler.records.network.balancers import (
         Common,
@@ -23,63 +23,86 @@ if TYPE_CHECKING:
         MonitorRecord,
     )
 
+    class FlatBalancer(BalancerRecordJson, BalancerStateJson, BalancerPartsJson):
+        """A load balancer as `--json` prints it: its record's fields, its state and its parts side by side."""
+
+
 WIDTH: Final = 80
 PORTS_LISTED_MAX: Final = 3
 _STATES: Final = {"ONLINE": "up", "ERROR": "down", "NO_MONITOR": "not checked", "DRAINING": "draining"}
 
 
 def _lower(word: str) -> str:
+    """Return a word of the API as commands write it: `ROUND_ROBIN` is `round-robin`."""
     return word.lower().replace("_", "-")
 
 
-def _state(problem: str, provisioning: str, operating: str) -> str:
+def _state(provisioning: str, operating: str, *, problem: str = "") -> str:
+    """Return a load balancer's state for people, from its two states in the API and its problem."""
     if problem:
-        return f"{'error' if provisioning == 'ERROR' else 'pending'} ({problem})"
+        return f"{_unready_state(provisioning)} ({problem})"
     return {"ONLINE": "active", "OFFLINE": "disabled", "ERROR": "no member up"}.get(operating, operating.lower())
 
 
-def _state_of(found: Fields) -> str:
-    return _state(found["problem"], found["provisioning"], found["states"][found["id"]])
+def _unready_state(provisioning: str) -> str:
+    return "error" if provisioning == "ERROR" else "pending"
 
 
-def summary(found: Fields) -> str:
+def _state_cell(found: FlatBalancer) -> str:
+    """Return a load balancer's state without its problem."""
+    if found["problem"]:
+        return _unready_state(found["provisioning"])
+    return _state(found["provisioning"], found["states"][found["id"]])
+
+
+def summary(found: FlatBalancer) -> str:
+    """Return one line with a load balancer's name, addresses and state."""
     addresses = " and ".join(filter(None, (found["address"], found["floating"])))
-    return f"load balancer {found['name']} at {addresses}: {_state_of(found)}"
+    state = _state(found["provisioning"], found["states"][found["id"]], problem=found["problem"])
+    return f"load balancer {found['name']} at {addresses}: {state}"
 
 
-def _ports(found: Fields) -> str:
-    ports = [f"{each['port']}{'/udp' * (each['protocol'] == 'UDP')}" for each in found["listeners"]]
+def _ports(found: FlatBalancer) -> str:
+    """Return the ports of a load balancer's listeners, or their count if there are many."""
+    ports = []
+    for listener in found["listeners"]:
+        suffix = "/udp" if listener["protocol"] == "UDP" else ""
+        ports.append(f"{listener['port']}{suffix}")
     return ",".join(ports) if len(ports) <= PORTS_LISTED_MAX else f"{len(ports)} ports"
 
 
-def _members_up(found: Fields) -> str:
+def _members_up(found: FlatBalancer) -> str:
+    """Return how many members are up, such as `2 of 3 up`, or only their count if none is checked."""
     states = [found["states"][each["id"]] for each in found["members"]]
-    return f"{states.count('ONLINE')} of {len(states)} up" if {"ONLINE", "ERROR"} & {*states} else str(len(states))
+    if "ONLINE" in states or "ERROR" in states:
+        return f"{states.count('ONLINE')} of {len(states)} up"
+    return str(len(states))
 
 
-COLUMNS: Final[Columns] = {
-    "NAME": "name",
-    "PROJECT": "project",
+COLUMNS: Final[ColumnsOf[FlatBalancer]] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
     "ADDRESS": lambda each: each["floating"] or each["address"],
     "PORTS": _ports,
     "MEMBERS": _members_up,
-    "STATE": lambda each: _state_of(each).partition(" (")[0],
+    "STATE": _state_cell,
 }
 
 
 def print_one(details: BalancerDetails) -> None:
-    """Its own properties, then each listener with its members."""
-    record, configuration = details.record, details.configuration
+    """Print a load balancer's own properties, then each listener with its members."""
+    record = details.record
+    configuration = details.configuration
     show_pairs(
         [
             ("name", record.name),
             ("id", record.id),
             ("project", record.project),
             ("description", record.description),
-            ("state", _state(details.problem, details.provisioning.value, details.states[record.id].value)),
+            ("state", _state(details.provisioning.value, details.states[record.id].value, problem=details.problem)),
             ("address", f"{record.address} in subnet {details.subnet}"),
             ("floating", details.floating),
-            ("filter", (details.group_ids and count_text(len(details.group_ids), "security group")) or ""),
+            ("filter", count_text(len(details.group_ids), "security group") if details.group_ids else ""),
             ("host", details.host),
         ]
     )
@@ -95,10 +118,12 @@ def print_one(details: BalancerDetails) -> None:
 
 
 def _heading(text: str, part: Common) -> None:
+    """Print the heading of a listener or pool, and say there if it is disabled."""
     click.echo(f"\n{text}{'' if part.enabled else ' (disabled)'}")
 
 
 def _print_facts(facts: Iterator[tuple[str, str]]) -> None:
+    """Print indented labels with their wrapped texts. Empty ones are left out."""
     for label, text in facts:
         if text:
             first = f"  {label:<13}"
@@ -110,24 +135,30 @@ def _listener_facts(details: BalancerDetails, listener: ListenerRecord) -> Itera
     yield "clients", ", ".join(listener.allowed_cidrs)
     yield "headers", ", ".join(listener.headers)
     yield "limit", count_text(listener.connections_max, "connection") if listener.connections_max > 0 else ""
-    if (counters := details.counters[listener.id])["total_connections"]:
-        received, sent = (decimal_size_text(counters[name]) for name in ("bytes_in", "bytes_out"))
+    counters = details.counters[listener.id]
+    if counters["total_connections"]:
+        received = decimal_size_text(counters["bytes_in"])
+        sent = decimal_size_text(counters["bytes_out"])
         connections = count_text(counters["total_connections"], "connection")
         yield "traffic", f"{connections}, {counters['active_connections']} open; {received} in, {sent} out"
 
 
 def _check_text(monitor: MonitorRecord | None) -> str:
+    """Return a health check in words, or `none`."""
     if monitor is None or not monitor.enabled:
         return "none"
-    request = f" {monitor.method} {monitor.domain}{monitor.path} for {monitor.codes}" * monitor.kind.startswith("HTTP")
-    return f"{monitor.kind.lower()}{request}, every {monitor.delay_s} s"
+    text = monitor.kind.lower()
+    if monitor.kind.startswith("HTTP"):
+        text += f" {monitor.method} {monitor.domain}{monitor.path} for {monitor.codes}"
+    return f"{text}, every {monitor.delay_s} s"
 
 
 def _print_pool(details: BalancerDetails, pool: MemberPoolRecord) -> None:
+    """Print a member pool's settings, and the table of its members."""
     from scheduler.networks.balancers.configuration import member_text
 
     def weight(member: MemberRecord) -> str:
-        return f"{member.weight}{' (backup)' * member.backup}"
+        return f"{member.weight} (backup)" if member.backup else str(member.weight)
 
     def state(member: MemberRecord) -> str:
         if reason := details.reasons.get(member.id):
@@ -144,6 +175,6 @@ def _print_pool(details: BalancerDetails, pool: MemberPoolRecord) -> None:
     members = details.configuration.members_of(pool.id)
     rows = [(f"  {each.name or '-'}", member_text(each), weight(each), state(each)) for each in members]
     if rows:
-        table(("  MEMBER", "ADDRESS", "WEIGHT", "STATE"), rows)
+        print_table(("  MEMBER", "ADDRESS", "WEIGHT", "STATE"), rows, right=())
     else:
         click.echo("  no members")

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import json
-import threading
-import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
 from ringstead.commands.cloud.network import balancer_text
 from ringstead.commands.cloud.options import combined, project_option, wait_option
-from ringstead.commands.cloud.resources import Fields, list_command, no_footer
+from ringstead.commands.cloud.resources import list_command, no_footer
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.cloud.stats import balancer_stats
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.waiting import polls
 from scheduler.requests.balancers import (
     AddListener,
     AddMembers,
@@ -36,6 +35,8 @@ from scheduler.requests.base import InProject
 from scheduler.requests.routers import UpdateFloatingIp
 
 if TYPE_CHECKING:
+    from ringstead.commands.cloud.network.balancer_text import FlatBalancer
+    from scheduler.answers.as_json.balancers import BalancerJson
     from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, NewMonitor, PoolSettings
 
 ACTIVE_S_MAX: Final = 60.0
@@ -45,12 +46,19 @@ _FORWARDED: Final = ("X-Forwarded-For", "X-Forwarded-Port", "X-Forwarded-Proto")
 
 
 def _word(text: str | None) -> str | None:
-    """As the service has it: `round-robin` is ROUND_ROBIN, and `none` is empty."""
-    return "" if text == NONE else text and text.upper().replace("-", "_")
+    """Return an option's value as the service spells it: `round-robin` is ROUND_ROBIN, and `none` is empty."""
+    if text is None:
+        return None
+    if text == NONE:
+        return ""
+    return text.upper().replace("-", "_")
 
 
-def _listed(values: tuple[str, ...]) -> tuple[str, ...] | None:
-    return () if values == (NONE,) else values or None
+def _listed(values: tuple[str, ...], empty_word: str = NONE) -> tuple[str, ...] | None:
+    """Return the new list that a repeated option gives: None if it was left out, and empty for `empty_word`."""
+    if values == (empty_word,):
+        return ()
+    return values or None
 
 
 def _choice(*words: str) -> click.Choice[str]:
@@ -141,16 +149,21 @@ _common = combined(click.argument("name"), owner_command)
 
 
 def _listener_settings(options: dict[str, Any]) -> ListenerSettings:
+    """Return the settings that `_listener_options` give. What was left out is None, and stays as it is."""
     from scheduler.networks.balancers.wanted import ListenerSettings
 
-    certificates, forwarded, timeout = options["certificates"], options["forwarded"], options["timeout"]
+    certificates = options["certificates"]
+    headers = None
+    if options["forwarded"] is not None:
+        headers = _FORWARDED if options["forwarded"] else ()
+    timeout_ms = None if options["timeout"] is None else options["timeout"] * 1000
     return ListenerSettings(
         enabled=options.get("enabled"),
-        allowed_cidrs=() if options["allow"] == ("any",) else options["allow"] or None,
+        allowed_cidrs=_listed(options["allow"], empty_word="any"),
         connections_max=options["connections"],
-        headers=None if forwarded is None else _FORWARDED if forwarded else (),
-        client_timeout_ms=timeout and timeout * 1000,
-        member_timeout_ms=timeout and timeout * 1000,
+        headers=headers,
+        client_timeout_ms=timeout_ms,
+        member_timeout_ms=timeout_ms,
         certificate=certificates[0] if certificates else None,
         sni_certificates=certificates[1:] if certificates else None,
     )
@@ -159,26 +172,33 @@ def _listener_settings(options: dict[str, Any]) -> ListenerSettings:
 def _pool_settings(options: dict[str, Any]) -> PoolSettings:
     from scheduler.networks.balancers.wanted import PoolSettings
 
-    algorithm, persistence = _word(options["algorithm"]), _word(options["persistence"])
+    algorithm = _word(options["algorithm"])
+    persistence = _word(options["persistence"])
     return PoolSettings(algorithm=algorithm, persistence=persistence, cookie=options["cookie"])
 
 
 def _monitor(options: dict[str, Any]) -> NewMonitor | None:
+    """Return the health check that `_check_options` describe, or None for `--check none`. Raises UsageError."""
     from scheduler.networks.balancers.wanted import MonitorSettings, NewMonitor
 
-    check, every_s, codes = options["check"] or "", options["check_every"], options["check_codes"]
+    check = options["check"] or ""
+    every_s = options["check_every"]
+    codes = options["check_codes"]
     if check == NONE:
         if every_s is not None or codes is not None:
             raise UsageError("--check none takes neither --check-every nor --check-codes")
         if options["check_host"] is not None:
             raise UsageError("--check none takes no --check-host")
         return None
-    kind, path = ("", check) if check.startswith("/") else (check.upper(), None)
+    is_path = check.startswith("/")
+    kind = "" if is_path else check.upper()
+    path = check if is_path else None
     settings = MonitorSettings(delay_s=every_s, path=path, codes=codes, domain=options["check_host"])
     return NewMonitor(kind, settings).with_http_1_1()
 
 
 def _new_listener(options: dict[str, Any]) -> NewListener:
+    """Return the listener that `_new_listener_options` describe, with its pool, members and health check."""
     from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool
 
     protocol = _word(options["protocol"]) or ""
@@ -190,31 +210,41 @@ def _new_listener(options: dict[str, Any]) -> NewListener:
     return NewListener(options["port"], protocol, pool, _listener_settings(options))
 
 
-def _show(session: Session, name: str, project: str) -> Fields:
+def _fetch(session: Session, name: str, project: str) -> FlatBalancer:
     return _flat(session.send(ShowBalancer(name, project))["answer"])
 
 
-def _flat(details: Fields) -> Fields:
-    """The record's fields, its state and its parts side by side, as `--json` prints them."""
-    parts = details.pop("configuration")
-    return {**parts.pop("record"), **details, **parts}
+def _flat(details: BalancerJson) -> FlatBalancer:
+    """Return the record's fields, the state and the parts side by side, as `--json` prints them."""
+    configuration = details["configuration"]
+    flat: dict[str, Any] = {**configuration["record"], **details, **configuration}
+    del flat["configuration"], flat["record"]
+    return cast("FlatBalancer", flat)
 
 
 def _change(session: Session, request: InProject[Any], address: str | None = None) -> None:
-    """Send a change, and print how the load balancer is afterwards. The floating `address` is pointed at it."""
-    name = getattr(session.send(request, typed=True), "id", request.name)
-    details, deadline_s = _show(session, name, request.project), time.monotonic() + ACTIVE_S_MAX
+    """Send a change, and print how the load balancer is afterwards. The floating `address` is pointed at it.
+
+    With `--wait`, raise RingsteadError unless it is active within ACTIVE_S_MAX.
+    """
+    project = request.project
+    if isinstance(request, CreateBalancer | UpdateBalancer):
+        name = session.send(request)["answer"]["id"]  # its name may be new
+    else:
+        session.send(request)
+        name = request.name
     if address:
+        details = _fetch(session, name, project)
         try:
-            session.send(UpdateFloatingIp(address, request.project, details["port_id"]))
+            session.send(UpdateFloatingIp(address, project, details["port_id"]))
         except RingsteadError as error:
             raise type(error)(f"load balancer {details['name']} is saved without {address}: {error}") from None
-        details = _show(session, name, request.project)
-    while session.wait and details["problem"]:
-        if time.monotonic() > deadline_s:
-            raise RingsteadError(f"load balancer {details['name']} is saved, but not active: {details['problem']}")
-        threading.Event().wait(POLL_S)
-        details = _show(session, name, request.project)
+    for _ in polls(ACTIVE_S_MAX, POLL_S):
+        details = _fetch(session, name, project)
+        if not session.wait or not details["problem"]:
+            break
+    else:
+        raise RingsteadError(f"load balancer {details['name']} is saved, but not active: {details['problem']}")
     session.say(details, balancer_text.summary(details))
 
 
@@ -253,20 +283,18 @@ def create(
     """
     from scheduler.networks.balancers.wanted import Vip
 
-    vip, listeners = Vip(subnet, address=address or ""), (_new_listener(options),)
-    _change(
-        session,
-        CreateBalancer(name, project, vip, listeners, security_groups=_listed(groups) or ()),
-        options["floating_ip"],
-    )
+    vip = Vip(subnet, address=address or "")
+    listeners = (_new_listener(options),)
+    request = CreateBalancer(name, project, vip, listeners, security_groups=_listed(groups) or ())
+    _change(session, request, options["floating_ip"])
 
 
 list_ = list_command(
     load_balancer,
     ListBalancers,
     "List load balancers and their health.",
+    lambda answer: [_flat(each) for each in answer["answer"]],
     balancer_text.COLUMNS,
-    convert=lambda found: [_flat(each) for each in found],
     footer=no_footer,
 )
 
@@ -278,7 +306,7 @@ list_ = list_command(
 def show(session: Session, name: str, project: str | None) -> None:
     """Show a load balancer's listeners and members."""
     if session.as_json:
-        click.echo(json.dumps(_show(session, name, project or "")))
+        click.echo(json.dumps(_fetch(session, name, project or "")))
     else:
         balancer_text.print_one(session.send(ShowBalancer(name, project or ""), typed=True))
 
@@ -301,19 +329,16 @@ def set_(
     """Change a load balancer. You can set its name, state, floating address and security groups."""
     from scheduler.networks.balancers.wanted import Settings
 
-    _change(
-        session,
-        UpdateBalancer(name, project, Settings(new_name=new_name, enabled=enabled), _listed(groups)),
-        options["floating_ip"],
-    )
+    settings = Settings(new_name=new_name, enabled=enabled)
+    _change(session, UpdateBalancer(name, project, settings, _listed(groups)), options["floating_ip"])
 
 
 @load_balancer.command()
 @_common
 def delete(session: Session, name: str, project: str) -> None:
     """Delete a load balancer with its listeners. Its servers stay."""
-    record = session.send(DeleteBalancer(name, project), typed=True)
-    session.say({"id": record.id, "name": record.name}, f"load balancer {record.name} is deleted")
+    record = session.send(DeleteBalancer(name, project))["answer"]
+    session.say({"id": record["id"], "name": record["name"]}, f"load balancer {record['name']} is deleted")
 
 
 @load_balancer.command(name="add-listener")
@@ -359,11 +384,12 @@ def set_check(session: Session, name: str, project: str, listener: str | None, *
     """Replace or remove the health check of a listener's members."""
     if not options["check"]:
         raise UsageError("name the new health check with --check")
-    monitor, pool = _monitor(options), listener or ""
-    _change(
-        session,
-        AddMonitor(name, project, pool, monitor, replaces=True) if monitor else RemoveMonitor(name, project, pool),
-    )
+    monitor = _monitor(options)
+    pool = listener or ""
+    if monitor:
+        _change(session, AddMonitor(name, project, pool, monitor, replaces=True))
+    else:
+        _change(session, RemoveMonitor(name, project, pool))
 
 
 @load_balancer.command(name="add-member")

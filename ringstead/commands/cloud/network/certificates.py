@@ -3,22 +3,39 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import BinaryIO, TextIO
+from typing import TYPE_CHECKING, BinaryIO, TextIO
 
 import click
 
-from ringstead.commands.cloud.resources import Fields, list_command, no_footer
+from ringstead.commands.cloud.printing import ColumnsOf
+from ringstead.commands.cloud.resources import list_command, no_footer
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 from scheduler.requests.certificates import CreateCertificate, DeleteCertificate, ListCertificates
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.balancers import CertificateJson, CertificateRecordJson
 
-def _domains(record: Fields) -> str:
-    return "".join(record["domains"][:1]) + (f" +{len(record['domains']) - 1}" if record["domains"][1:] else "")
+    class FlatCertificate(CertificateRecordJson):
+        """A certificate as `list --json` prints it."""
+
+        balancers: list[str]
 
 
-def _expiry(record: Fields) -> str:
+def _flat(details: CertificateJson) -> FlatCertificate:
+    return {**details["record"], "balancers": details["balancers"]}
+
+
+def _domains(record: CertificateRecordJson) -> str:
+    """Return a certificate's first domain, and how many more it has: `example.org +2`."""
+    domains = record["domains"]
+    if len(domains) > 1:
+        return f"{domains[0]} +{len(domains) - 1}"
+    return domains[0] if domains else ""
+
+
+def _expiry(record: CertificateRecordJson) -> str:
     return f"{datetime.fromtimestamp(record['expires_s'], UTC):%Y-%m-%d}"
 
 
@@ -46,12 +63,13 @@ def add(session: Session, name: str, files: tuple[BinaryIO, ...], passphrase_fil
 
     content = b""
     for file in files:
-        if len(data := file.read(FILE_BYTES_MAX + 1)) > FILE_BYTES_MAX:
+        data = file.read(FILE_BYTES_MAX + 1)
+        if len(data) > FILE_BYTES_MAX:
             raise UsageError(
                 f"{file.name}: a certificate with its key and chain has at most {FILE_BYTES_MAX >> 10} KiB"
             )
         try:
-            content += as_pem(data).encode() if files[1:] else data
+            content += as_pem(data).encode() if len(files) > 1 else data
         except BadCertificate as error:
             raise UsageError(f"{file.name}: {error}") from None
     passphrase = passphrase_file.readline(1024).rstrip("\r\n") if passphrase_file else ""
@@ -59,18 +77,19 @@ def add(session: Session, name: str, files: tuple[BinaryIO, ...], passphrase_fil
     session.say(record, f"certificate {record['name']}: {_domains(record)}, until {_expiry(record)}")
 
 
+_COLUMNS: ColumnsOf[FlatCertificate] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "DOMAINS": _domains,
+    "EXPIRES": _expiry,
+    "USED BY": lambda each: ", ".join(each["balancers"]),
+}
 list_ = list_command(
     certificate,
     ListCertificates,
     "List certificates, when they expire, and who uses them.",
-    {
-        "NAME": "name",
-        "PROJECT": "project",
-        "DOMAINS": _domains,
-        "EXPIRES": _expiry,
-        "USED BY": lambda each: ", ".join(each["balancers"]),
-    },
-    convert=lambda found: [{**each["record"], "balancers": each["balancers"]} for each in found],
+    lambda answer: [_flat(each) for each in answer["answer"]],
+    _COLUMNS,
     footer=no_footer,
 )
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.network.routers import routing_state_text
 from ringstead.commands.cloud.options import given, project_option
-from ringstead.commands.cloud.printing import show_pairs
+from ringstead.commands.cloud.printing import ColumnsOf, show_pairs
 from ringstead.commands.cloud.resources import list_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
@@ -27,12 +27,16 @@ from scheduler.requests.routers import (
     UpdateFloatingIp,
 )
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import FloatingIpJson, ForwardingJson
+
 
 def _range_text(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}-{last}"
 
 
 def _port_range(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[int, int] | None:
+    """Parse `22` or `8000-8010` into the first and last port."""
     if text is None:
         return None
     if not (found := re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)):
@@ -55,33 +59,44 @@ def floating_create(session: Session, network: str, address: str | None, project
     session.say(answer, answer["floating_ip"]["name"])
 
 
+def _servers_text(address: FloatingIpJson) -> str:
+    """Return the server that has a floating address, or else those to which its ports are forwarded."""
+    forwarded_to = {each["server"] for each in address.get("forwardings", ())}
+    return address["server"] or ", ".join(sorted(forwarded_to))
+
+
+_COLUMNS: ColumnsOf[FloatingIpJson] = {
+    "ADDRESS": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "NETWORK": lambda each: each["network"],
+    "SERVER": _servers_text,
+    "FIXED": lambda each: each["fixed_address"],
+    "ROUTER": lambda each: each["router"],
+    "STATE": lambda each: each["state"],
+}
 floating_list = list_command(
     floating_ip,
     ListFloatingIps,
     "List floating addresses.",
-    {
-        "ADDRESS": "name",
-        "PROJECT": "project",
-        "NETWORK": "network",
-        "SERVER": lambda each: each["server"] or ", ".join(sorted({f["server"] for f in each.get("forwardings", ())})),
-        "FIXED": "fixed_address",
-        "ROUTER": "router",
-        "STATE": "state",
-    },
+    lambda answer: answer["floating_ips"],
+    _COLUMNS,
 )
 
 
-def _find_floating(controller: Controller, address: str, project: str | None) -> dict[str, Any]:
+def _find_floating(controller: Controller, address: str, project: str | None) -> FloatingIpJson:
+    """Fetch a floating address by the address or its id. Raises RingsteadError."""
     for each in controller.send(ListFloatingIps(project or ""))["floating_ips"]:
         if address in (each["name"], each["id"]):
-            return dict(each)
+            return each
     raise RingsteadError(f"there is no floating address {short(address)!r}; `ringstead floating-ip list` shows them")
 
 
-def _forwarding_text(details: dict[str, Any]) -> str:
+def _forwarding_text(details: ForwardingJson) -> str:
+    """Return a forwarding in words, such as `tcp 2222 to 10.0.0.5:22 (web)`."""
     record = details["record"]
-    outer, inner = (_range_text(record[f"{side}_min"], record[f"{side}_max"]) for side in ("external", "internal"))
-    return f"{record['protocol']} {outer} to {details['fixed_address']}:{inner} ({details['server']})"
+    external = _range_text(record["external_min"], record["external_max"])
+    internal = _range_text(record["internal_min"], record["internal_max"])
+    return f"{record['protocol']} {external} to {details['fixed_address']}:{internal} ({details['server']})"
 
 
 @floating_ip.command(name="show")
@@ -97,7 +112,11 @@ def floating_show(session: Session, address: str, project: str | None) -> None:
     show_pairs(
         [
             ("address", found["name"]),
-            *((key, found[key]) for key in ("id", "project", "description", "network", "router")),
+            ("id", found["id"]),
+            ("project", found["project"]),
+            ("description", found["description"]),
+            ("network", found["network"]),
+            ("router", found["router"]),
             ("state", routing_state_text(found)),
             ("leads to", found["server"] and f"{found['fixed_address']} ({found['server']})"),
             *(("forwards", _forwarding_text(each)) for each in found.get("forwardings", ())),
@@ -139,7 +158,8 @@ def unforward(session: Session, address: str, protocol: str, ports: tuple[int, i
     """Stop forwarding a port or a range. Its connections end."""
     named = f"{protocol} {_range_text(*ports)}"
     found = _find_floating(session, address, project)
-    for record in (each["record"] for each in found.get("forwardings", ())):
+    for forwarding in found.get("forwardings", ()):
+        record = forwarding["record"]
         if (record["protocol"], record["external_min"], record["external_max"]) == (protocol, *ports):
             session.send(RemovePortForwarding(found["id"], project, record["id"]))
             session.say({"forwarding": record}, f"{address} no longer forwards {named}")

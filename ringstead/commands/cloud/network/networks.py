@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.narrow_table import wrapped
 from ringstead.commands.cloud.network.node_ports import node_ports
 from ringstead.commands.cloud.network.subnets import free_text, new_subnet, subnet_options
 from ringstead.commands.cloud.network.trace import trace
 from ringstead.commands.cloud.options import given, owner_option
-from ringstead.commands.cloud.printing import short, table
-from ringstead.commands.cloud.resources import Fields, Pairs, list_command, show_command
+from ringstead.commands.cloud.printing import ColumnsOf, short
+from ringstead.commands.cloud.resources import Pairs, list_command, show_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
+from ringstead.commands.output import print_table, wrapped
 from ringstead.errors import UsageError
 from scheduler.requests.networks import CreateNetwork, DeleteNetwork, ExtendNetwork, ListNetworks, ShowNetwork
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import NetworkJson
 
 _wait_option = click.option("--wait/--no-wait", default=True, help="Wait until the task is done.  [wait]")
 
@@ -59,8 +61,8 @@ def create(session: Session, name: str, project: str, cidr: str | None, protecti
         option: wanted[option] for option in ("pool_network", "vlan", "device", "shared", "external", "overlay", "mtu")
     }
     new = NewNetwork(**given(**fields, protection=protection and Protection(protection)))
-    request = CreateNetwork(name, project, new, None if cidr is None else new_subnet(cidr, wanted))
-    session.run(replace(request, usual_on_libvirt=protection is None), "network")
+    subnet = None if cidr is None else new_subnet(cidr, wanted)
+    session.run(CreateNetwork(name, project, new, subnet, usual_on_libvirt=protection is None), "network")
 
 
 @network.command()
@@ -73,56 +75,76 @@ def extend(session: Session, **which: Any) -> None:
     session.run(ExtendNetwork(**which), "network")
 
 
-def _scope(found: dict[str, Any]) -> str:
-    return ", ".join(word for word in ("shared", "external") if found[word]) or "private"
+def _scope(found: NetworkJson) -> str:
+    words = []
+    if found["shared"]:
+        words.append("shared")
+    if found["external"]:
+        words.append("external")
+    return ", ".join(words) or "private"
 
 
-def _print_problems(found: list[Fields]) -> None:
+def _print_problems(found: list[NetworkJson]) -> None:
     for each in found:
         for problem in each.get("problems", ()):
             click.echo(wrapped(f"Problem with network {each['name']}: {problem}"))
 
 
+_COLUMNS: ColumnsOf[NetworkJson] = {
+    "ID": lambda each: short(each["id"]),
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "STATE": lambda each: each["state"],
+    "SCOPE": _scope,
+    "PROTECTION": lambda each: each["protection"],
+    "SUBNETS": lambda each: ", ".join(block["cidr"] for block in each["subnets"]),
+    "KIND": lambda each: each.get("kind", ""),
+    "MTU": lambda each: each.get("mtu") or "",
+}
 list_ = list_command(
     network,
     ListNetworks,
     "List networks.",
-    {
-        "ID": lambda each: short(each["id"]),
-        **{key.upper(): key for key in ("name", "project", "state")},
-        "SCOPE": _scope,
-        "PROTECTION": "protection",
-        "SUBNETS": lambda each: ", ".join(block["cidr"] for block in each["subnets"]),
-        "KIND": lambda each: each.get("kind", ""),
-        "MTU": lambda each: each.get("mtu") or "",
-    },
+    lambda answer: answer["networks"],
+    _COLUMNS,
     optional=["MTU", "KIND", "PROTECTION", "SCOPE", "SUBNETS"],
     footer=_print_problems,
 )
 
 
-def _print_users(found: Fields) -> None:
+def _print_users(found: NetworkJson) -> None:
+    """Print the table of a network's addresses that are in use, if there are any."""
     if found["users"]:
         click.echo()
         rows = [
             [each["address"], each["server"] or "(floating)", each["project"], each["mac"]] for each in found["users"]
         ]
-        table(["ADDRESS", "SERVER", "PROJECT", "MAC"], rows)
+        print_table(["ADDRESS", "SERVER", "PROJECT", "MAC"], rows, right=())
 
 
-@show_command(network, ShowNetwork, footer=_print_users)
-def show(found: Fields) -> Pairs:
+@show_command(network, ShowNetwork, lambda answer: answer["network"], footer=_print_users)
+def show(found: NetworkJson) -> Pairs:
     """Show a network and the addresses in use. It also lists the hosts that cannot use the network."""
+    service_addresses = []
+    routes = []
+    for subnet in found["subnets"]:
+        if subnet.get("service_address"):
+            service_addresses.append(subnet["service_address"])
+        routes += subnet.get("routes", [])
     return [
-        *((key, found[key]) for key in ("id", "name", "project", "state", "protection")),
+        ("id", found["id"]),
+        ("name", found["name"]),
+        ("project", found["project"]),
+        ("state", found["state"]),
+        ("protection", found["protection"]),
         ("scope", _scope(found)),
         ("kind", f"overlay, VNI {found['vni']}" if found.get("vni") else found.get("kind", "")),
         ("MTU", str(found.get("mtu") or "")),
         ("in pools", found["pool_network"]),
         ("device", found["device"]),
         *(("subnet", f"{each['name']}: {each['cidr']}, {free_text(each)} free") for each in found["subnets"]),
-        ("DHCP, DNS", ", ".join(filter(None, (each.get("service_address") for each in found["subnets"])))),
-        *(("route", f"{to} via {by}") for each in found["subnets"] for to, by in each.get("routes", ())),
+        ("DHCP, DNS", ", ".join(service_addresses)),
+        *(("route", f"{destination} via {hop}") for destination, hop in routes),
         *(("unavailable", each) for each in found["obstacles"]),
         *(("problem", each) for each in found.get("problems", ())),
     ]

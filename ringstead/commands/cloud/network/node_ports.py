@@ -8,8 +8,9 @@ from typing import Any
 
 import click
 
-from ringstead.commands.cloud.printing import show_pairs, table
+from ringstead.commands.cloud.printing import show_pairs
 from ringstead.commands.cloud.session import Session, pass_session
+from ringstead.commands.output import print_table
 from scheduler.requests.ports import SetNodePorts, ShowNodePorts
 
 
@@ -43,4 +44,4 @@ def node_ports(session: Session, **wanted: Any) -> None:
     )
     if rows := [(name, ", ".join(each)) for name, each in sorted(found.nodes.addresses.items())]:
         click.echo()
-        table(("NODE", "ADDRESSES"), rows)
+        print_table(("NODE", "ADDRESSES"), rows, right=())

@@ -3,23 +3,35 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.database_parts import note_parts
 from ringstead.commands.cloud.options import filled, given, project_option
-from ringstead.commands.cloud.printing import short, show_list, show_pairs
+from ringstead.commands.cloud.printing import ColumnsOf, short, show_list, show_pairs
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
 from ringstead.errors import UsageError
 from ringstead_common import messages
 from scheduler.requests.ports import ListPorts, UpdatePort
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import PortRecordJson
 
-def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
+    class FlatPort(PortRecordJson):
+        """A port as `--json` prints it."""
 
+        network: str
+        owner: str
+        addresses: list[str]
+        protection: str
+
+
+def _fetch_ports(controller: Controller, project: str | None) -> list[FlatPort]:
+    """Return the ports of a project, or of all projects."""
+    ports = controller.send(ListPorts(**filled(project=project)))["answer"]
     return [
         {
             **each["record"],
@@ -28,7 +40,7 @@ def _ports(controller: Controller, project: str | None) -> list[dict[str, Any]]:
             "addresses": [address["address"] for address in each["addresses"]],
             "protection": each["protection"],
         }
-        for each in controller.send(ListPorts(**filled(project=project)))["answer"]
+        for each in ports
     ]
 
 
@@ -43,17 +55,18 @@ def port() -> None:
 @pass_session
 def list_(session: Session, server: str | None, project: str | None) -> None:
     """List ports."""
-    found = [each for each in _ports(session, project) if server in (None, each["owner"], each["server_id"])]
+    found = [each for each in _fetch_ports(session, project) if server in (None, each["owner"], each["server_id"])]
+    columns: ColumnsOf[FlatPort] = {
+        "ID": lambda each: short(each["id"]),
+        "PROJECT": lambda each: each["project"],
+        "SERVER": lambda each: each["owner"],
+        "NETWORK": lambda each: each["network"],
+        "ADDRESSES": lambda each: ", ".join(each["addresses"]),
+        "PROTECTION": lambda each: each["protection"],
+    }
     show_list(
         found,
-        {
-            "ID": lambda each: short(each["id"]),
-            "PROJECT": "project",
-            "SERVER": "owner",
-            "NETWORK": "network",
-            "ADDRESSES": lambda each: ", ".join(each["addresses"]),
-            "PROTECTION": "protection",
-        },
+        columns,
         as_json=session.as_json,
     )
     note_parts(session, found)
@@ -65,7 +78,7 @@ def list_(session: Session, server: str | None, project: str | None) -> None:
 @pass_session
 def show(session: Session, name: str, project: str | None) -> None:
     """Show a port, by its name or the id that `list` prints."""
-    known = _ports(session, project)
+    known = _fetch_ports(session, project)
     found = [each for each in known if name and name in (each["name"], each["id"], short(each["id"]))]
     if len(found) != 1:
         raise UsageError(
@@ -76,15 +89,18 @@ def show(session: Session, name: str, project: str | None) -> None:
         click.echo(json.dumps(one))
         return
     note_parts(session, found)
+    allowed = [block if mac == one["mac"] else f"{block}={mac}" for mac, block in one["address_pairs"]]
     show_pairs(
         [
-            *((key, one[key]) for key in ("id", "name", "project", "network", "mac", "protection")),
+            ("id", one["id"]),
+            ("name", one["name"]),
+            ("project", one["project"]),
+            ("network", one["network"]),
+            ("mac", one["mac"]),
+            ("protection", one["protection"]),
             ("server", one["owner"]),
             ("addresses", ", ".join(one["addresses"])),
-            *(
-                ("may also use", block if mac == one["mac"] else f"{block}={mac}")
-                for mac, block in one["address_pairs"]
-            ),
+            *(("may also use", each) for each in allowed),
             ("security groups", ", ".join(map(short, one["group_ids"]))),
             ("QoS policy", short(one["qos_policy_id"])),
         ]
@@ -92,6 +108,7 @@ def show(session: Session, name: str, project: str | None) -> None:
 
 
 def _replacement(values: tuple[str, ...], none: bool, option: str) -> tuple[str, ...] | None:
+    """Return the new list that `--OPTION` or `--no-OPTION` gives, or None if neither was given."""
     if values and none:
         raise UsageError(f"give --{option} or --no-{option}, not both")
     return values if values or none else None
@@ -119,8 +136,12 @@ def set_(session: Session, name: str, project: str, **wanted: Any) -> None:
     from scheduler.networks.operations.port_security import WantedPair
 
     addresses = _replacement(wanted["allowed_address"], wanted["no_allowed_address"], "allowed-address")
+    pairs = []
+    for each in addresses or ():
+        block, _, mac = each.partition("=")
+        pairs.append(WantedPair(block, mac))
     changes = given(
-        address_pairs=addresses and tuple(WantedPair(*each.partition("=")[::2]) for each in addresses),
+        address_pairs=None if addresses is None else tuple(pairs),
         security_groups=_replacement(wanted["security_group"], wanted["no_security_group"], "security-group"),
         protected=wanted["port_security"],
     )

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringstead.commands.cloud.options import given
-from ringstead.commands.cloud.resources import Fields, Pairs, list_command, show_command
-from ringstead.commands.cloud.session import Session, owner_command, task_command
+from ringstead.commands.cloud.printing import ColumnsOf
+from ringstead.commands.cloud.resources import Pairs, list_command, show_command
+from ringstead.commands.cloud.session import Session, WorkJson, owner_command, task_command
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests.base import Request
@@ -26,27 +27,35 @@ from scheduler.requests.routers import (
     UpdateRouter,
 )
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import FloatingIpJson, RouterJson, RouterWorkJson
 
-def routing_state_text(thing: dict[str, Any]) -> str:
-    """The state of a router or floating address, with its problem or its host."""
+
+def routing_state_text(thing: RouterJson | FloatingIpJson) -> str:
+    """Return the state of a router or floating address, with its problem or else a router's host."""
     if thing["problem"]:
         return f"{thing['state']} ({thing['problem']})"
-    return f"{thing['state']} on {thing['host']}" if thing.get("host") else str(thing["state"])
+    if host := thing.get("host"):
+        return f"{thing['state']} on {host}"
+    return thing["state"]
 
 
-def _work(session: Session, request: Callable[..., Request[Any]], **arguments: Any) -> None:
-    """Ask for work on a router, and print the router as it is afterwards."""
+def _change(session: Session, request: Callable[..., Request[Any, RouterWorkJson]], **arguments: Any) -> None:
+    """Send a request that changes a router, and print the router as it is afterwards."""
     answer = session.send(request(**given(**arguments)))
 
-    def again() -> dict[str, Any]:
+    def fetch_router() -> WorkJson:
         for each in session.send(ListRouters())["routers"]:
             if each["id"] == answer["router"]["id"]:
-                return {"router": each if session.as_json else {**each, "state": routing_state_text(each)}}
+                if not session.as_json:
+                    each["state"] = routing_state_text(each)
+                return {"router": each}
         return {"router": {**answer["router"], "state": "deleted"}}
 
     if answer["task"] is None:  # the hosts have acted already
-        answer |= again()
-    session.finish(answer, "router", again=again)
+        session.finish({**answer, **fetch_router()}, "router")
+    else:
+        session.finish(answer, "router", again=fetch_router)
 
 
 @click.group(
@@ -76,36 +85,45 @@ def router() -> None:
 @task_command
 def create(session: Session, external: str | None, image: str | None, flavor: str | None, **arguments: Any) -> None:
     """Create a router. A router VM is also a server of the same name."""
-    _work(session, CreateRouter, external=external or "", image=image or "", flavor=flavor or "", **arguments)
+    _change(session, CreateRouter, external=external or "", image=image or "", flavor=flavor or "", **arguments)
 
 
+_COLUMNS: ColumnsOf[RouterJson] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "EXTERNAL": lambda each: each["network"],
+    "ADDRESS": lambda each: each["address"],
+    "SUBNETS": lambda each: ", ".join(subnet["name"] for subnet in each["subnets"]),
+    "STATE": routing_state_text,
+}
 list_ = list_command(
     router,
     ListRouters,
     "List routers, and whether each has applied its configuration.",
-    {
-        "NAME": "name",
-        "PROJECT": "project",
-        "EXTERNAL": "network",
-        "ADDRESS": "address",
-        "SUBNETS": lambda each: ", ".join(subnet["name"] for subnet in each["subnets"]),
-        "STATE": routing_state_text,
-    },
+    lambda answer: answer["routers"],
+    _COLUMNS,
 )
 
 
-@show_command(router, ShowRouter, whole_answer=True)
-def show(found: Fields) -> Pairs:
+@show_command(router, ShowRouter, lambda answer: answer["router"], whole_answer=True)
+def show(found: RouterJson) -> Pairs:
     """Show a router's addresses and routes, and where it runs."""
     outside = ", ".join(each["address"] for each in found["outside"])
-    inside = zip(found["subnets"], found["inside"], strict=True)
+    snat = "yes" if found["snat"] else "no"
+    subnets = [
+        f"{subnet['name']}: {own['address']} in {subnet['cidr']}, port {own['port_id'][:8]}"
+        for subnet, own in zip(found["subnets"], found["inside"], strict=True)
+    ]
     return [
-        *((key, found[key]) for key in ("name", "id", "project", "description")),
+        ("name", found["name"]),
+        ("id", found["id"]),
+        ("project", found["project"]),
+        ("description", found["description"]),
         ("kind", "on the libvirt hosts" if found["on_hosts"] else "VM"),
         ("state", routing_state_text(found)),
-        ("external", outside and f"{found['network']}: {outside}"),
-        ("source NAT", outside and ("yes" if found["snat"] else "no")),
-        *(("subnet", f"{s['name']}: {at['address']} in {s['cidr']}, port {at['port_id'][:8]}") for s, at in inside),
+        ("external", f"{found['network']}: {outside}" if outside else ""),
+        ("source NAT", snat if outside else ""),
+        *(("subnet", text) for text in subnets),
         *(("route", f"{destination} via {hop}") for destination, hop in found["routes"]),
     ]
 
@@ -135,12 +153,14 @@ def set_(
 
     if external and no_external:
         raise UsageError("give --external or --no-external, not both")
-    if len(addresses) > (2 if external else 0):
+    if len(addresses) > 2 or (addresses and not external):
         raise UsageError("--address needs --external, and is given at most once for each IP version")
-    gateway = Gateway(external or "", *(WantedAddress(address=each) for each in addresses))
+    gateway = None
+    if external or no_external:
+        gateway = Gateway(external or "", *(WantedAddress(address=each) for each in addresses))
     router_id = session.send(ShowRouter(name, project))["router"]["id"]
-    update = UpdateRouter(router_id, project, gateway=gateway if external or no_external else None, **changes)
-    for task in session.send(update, typed=True):
+    update = UpdateRouter(router_id, project, gateway=gateway, **changes)
+    for task in session.send(update)["answer"]:
         session.wait_for(task)
     answer = session.send(ShowRouter(router_id, project))
     session.say(answer, f"router {answer['router']['name']}: {routing_state_text(answer['router'])}")
@@ -152,7 +172,7 @@ def set_(
 @task_command
 def add_subnet(session: Session, **arguments: Any) -> None:
     """Make a router the gateway of another subnet."""
-    _work(session, AddRouterSubnet, **arguments)
+    _change(session, AddRouterSubnet, **arguments)
 
 
 @router.command(name="remove-subnet")
@@ -161,7 +181,7 @@ def add_subnet(session: Session, **arguments: Any) -> None:
 @task_command
 def remove_subnet(session: Session, **arguments: Any) -> None:
     """Disconnect a router from a subnet."""
-    _work(session, RemoveRouterSubnet, **arguments)
+    _change(session, RemoveRouterSubnet, **arguments)
 
 
 @router.command(name="add-port")
@@ -170,7 +190,7 @@ def remove_subnet(session: Session, **arguments: Any) -> None:
 @owner_command
 def add_port(session: Session, **arguments: Any) -> None:
     """Connect a router through a port that has no server."""
-    _work(session, AddRouterPort, **arguments)
+    _change(session, AddRouterPort, **arguments)
 
 
 @router.command(name="remove-port")
@@ -179,7 +199,7 @@ def add_port(session: Session, **arguments: Any) -> None:
 @owner_command
 def remove_port(session: Session, **arguments: Any) -> None:
     """Delete one of a router's ports."""
-    _work(session, RemoveRouterPort, **arguments)
+    _change(session, RemoveRouterPort, **arguments)
 
 
 @router.command(name="add-route")
@@ -189,7 +209,7 @@ def remove_port(session: Session, **arguments: Any) -> None:
 @owner_command
 def add_route(session: Session, destination: str, next_hop: str, **arguments: Any) -> None:
     """Add a static route. Packets for the CIDR DESTINATION go to NEXT_HOP, a machine on one of the router's subnets."""
-    _work(session, ChangeRoutes, added=((destination, next_hop),), **arguments)
+    _change(session, ChangeRoutes, added=((destination, next_hop),), **arguments)
 
 
 @router.command(name="remove-route")
@@ -204,7 +224,7 @@ def remove_route(session: Session, destination: str, **arguments: Any) -> None:
     routes = tuple(each for each in router.routes if each[0] == str(parse_cidr(destination)))
     if not routes:
         raise RingsteadError(f"router {router.name} has no route to {destination}; `ringstead router show` lists them")
-    _work(session, ChangeRoutes, removed=routes, **arguments)
+    _change(session, ChangeRoutes, removed=routes, **arguments)
 
 
 @router.command()
@@ -212,4 +232,4 @@ def remove_route(session: Session, destination: str, **arguments: Any) -> None:
 @task_command
 def delete(session: Session, **arguments: Any) -> None:
     """Delete a router with its ports. A router VM's server is deleted too."""
-    _work(session, DeleteRouter, **arguments)
+    _change(session, DeleteRouter, **arguments)

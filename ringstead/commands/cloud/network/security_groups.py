@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringstead.commands.cloud.options import given
-from ringstead.commands.cloud.printing import short
-from ringstead.commands.cloud.resources import Fields, Pairs, delete_command, list_command, show_command
+from ringstead.commands.cloud.printing import ColumnsOf, short
+from ringstead.commands.cloud.resources import Pairs, delete_command, list_command, show_command
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
 from scheduler.errors import RequestError
@@ -23,8 +23,12 @@ from scheduler.requests.security_groups import (
     ShowSecurityGroup,
 )
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import RuleJson, SecurityGroupJson
+
 
 def _ports(context: click.Context, parameter: click.Parameter, value: str | None) -> tuple[int, int] | None:
+    """Parse `22` or `8000-8010` into the first and last port."""
     if value is None:
         return None
     match = re.fullmatch(r"([0-9]{1,5})(?:[-:]([0-9]{1,5}))?", value.strip())
@@ -34,13 +38,14 @@ def _ports(context: click.Context, parameter: click.Parameter, value: str | None
 
 
 def _not_empty(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
-    """An unset shell variable must not open a port to everybody."""
+    """Refuse an empty option: an unset shell variable must not open a port to everybody."""
     if value == "":
         raise click.BadParameter("it is empty; leave the option out to allow every address")
     return value
 
 
 def _protocol(context: click.Context, parameter: click.Parameter, value: str) -> str:
+    """Check a protocol's name or number, and return it in lower case."""
     from scheduler.networks.rules import parse_protocol
 
     try:
@@ -50,16 +55,19 @@ def _protocol(context: click.Context, parameter: click.Parameter, value: str) ->
     return value.lower()
 
 
-def _rule_text(rule: dict[str, Any]) -> str:
+def _rule_text(rule: RuleJson) -> str:
+    """Return a rule in words, such as `ingress tcp 22 from 10.0.0.0/8`."""
     from scheduler.networks.rules import traffic_text
     from scheduler.records.network.networks import RuleRecord
 
-    record = RuleRecord(**{key: value for key, value in rule.items() if key in RuleRecord.__dataclass_fields__})
+    fields: dict[str, Any] = {key: value for key, value in rule.items() if key in RuleRecord.__dataclass_fields__}
+    traffic = traffic_text(RuleRecord(**fields))
     remote = rule["remote_cidr"] or f"group {rule['remote_group']}"
     # A rule without ports from a cluster that had only XCP-ng pools, which apply it in both directions.
-    if not (record.port_min or record.any_network or rule.get("stateful")):
-        return f"{traffic_text(record)} from and to {remote}"
-    return f"{rule['direction']} {traffic_text(record)} {'from' if rule['direction'] == 'ingress' else 'to'} {remote}"
+    if not (rule["port_min"] or rule.get("any_network") or rule.get("stateful")):
+        return f"{traffic} from and to {remote}"
+    preposition = "from" if rule["direction"] == "ingress" else "to"
+    return f"{rule['direction']} {traffic} {preposition} {remote}"
 
 
 @click.group(name="security-group", cls=Group)
@@ -78,26 +86,34 @@ def create(session: Session, **wanted: Any) -> None:
     session.say(answer, f"security group {wanted['name']} is created; it allows {allows}")
 
 
+_COLUMNS: ColumnsOf[SecurityGroupJson] = {
+    "ID": lambda each: short(each["id"]),
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "RULES": lambda each: len(each["rules"]),
+    "SERVERS": lambda each: ", ".join(each["servers"]),
+}
 list_ = list_command(
     security_group,
     ListSecurityGroups,
     "List security groups.",
-    {
-        "ID": lambda each: short(each["id"]),
-        "NAME": "name",
-        "PROJECT": "project",
-        "RULES": lambda each: len(each["rules"]),
-        "SERVERS": lambda each: ", ".join(each["servers"]),
-    },
+    lambda answer: answer["security_groups"],
+    _COLUMNS,
     right=["RULES"],
 )
 
 
-@show_command(security_group, ShowSecurityGroup)
-def show(found: Fields) -> Pairs:
+@show_command(security_group, ShowSecurityGroup, lambda answer: answer["security_group"])
+def show(found: SecurityGroupJson) -> Pairs:
     """Show a security group with its rules."""
     rules = [(f"rule {short(each['id'])}", _rule_text(each)) for each in found["rules"]]
-    return [*((key, found[key]) for key in ("id", "name", "project")), ("servers", ", ".join(found["servers"])), *rules]
+    return [
+        ("id", found["id"]),
+        ("name", found["name"]),
+        ("project", found["project"]),
+        ("servers", ", ".join(found["servers"])),
+        *rules,
+    ]
 
 
 @security_group.command()

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.cloud.options import combined
+from ringstead.commands.cloud.printing import ColumnsOf
 from ringstead.commands.cloud.resources import delete_command, list_command, no_footer
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
@@ -16,28 +17,34 @@ from ringstead.errors import UsageError
 from scheduler.requests.networks import CreateSubnet, DeleteSubnet, ListSubnets, UpdateSubnet
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.networks import SubnetJson
     from scheduler.networks.operations.subnets import NewSubnet
 
 
 def _range(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str] | None:
-    ends = None if value is None else [each.strip() for each in value.split("-")]
-    if ends is not None and (len(ends) != 2 or not all(ends)):
+    """Parse `FIRST-LAST` into its two addresses."""
+    if value is None:
+        return None
+    ends = [each.strip() for each in value.split("-")]
+    if len(ends) != 2 or not all(ends):
         raise click.BadParameter("write it like 10.0.0.100-10.0.0.200")
     return ends
 
 
 def _gateway(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    """Turn `none` into the empty address, which means no gateway."""
     return "" if value is not None and value.lower() == "none" else value
 
 
 def _routes(context: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
+    """Parse each `CIDR=NEXT_HOP` into a pair."""
     if any(value.count("=") != 1 for value in values):
         raise click.BadParameter("write it like 192.168.0.0/16=10.0.0.9")
     return tuple((value.partition("=")[0], value.partition("=")[2]) for value in values)
 
 
-def free_text(block: Mapping[str, Any]) -> str:
-    """The count of free addresses. An IPv6 subnet's has 20 digits or more, so it is rounded to a power of two."""
+def free_text(block: SubnetJson) -> str:
+    """Return a subnet's count of free addresses. For IPv6 it has 20 digits or more, so it is rounded to a power of two."""
     count = block["free_count"]
     return f"{count:,}" if count < 1 << 32 else f"2^{round(math.log2(count))}"
 
@@ -72,10 +79,12 @@ subnet_options = combined(
 
 
 def new_subnet(cidr: str, options: Mapping[str, Any]) -> NewSubnet:
+    """Return the subnet that a CIDR and the values of `subnet_options` describe."""
     from scheduler.networks.operations.subnets import NewSubnet
 
     start, end = options["range"] or ("", "")
-    dhcp, mode = options["dhcp"], options["ipv6_mode"] or ""
+    dhcp = options["dhcp"]
+    mode = options["ipv6_mode"] or ""
     return NewSubnet(
         cidr,
         options["gateway"],
@@ -122,7 +131,8 @@ def subnet_set(session: Session, name: str, project: str, **wanted: Any) -> None
 
     if any(wanted[key] and wanted[f"no_{key}"] for key in ("dns", "routes")):
         raise UsageError("--no-dns cannot be combined with --dns, nor --no-routes with --route")
-    dns, routes = (() if wanted[f"no_{key}"] else wanted[key] or None for key in ("dns", "routes"))
+    dns = () if wanted["no_dns"] else (wanted["dns"] or None)
+    routes = () if wanted["no_routes"] else (wanted["routes"] or None)
     change = SubnetChange(dns=dns, dhcp_asked=wanted["dhcp"], dhcp_required=bool(wanted["dhcp"]), routes=routes)
     if change == SubnetChange():
         raise UsageError("say what to change: --dhcp, --no-dhcp, --dns, --no-dns, --route or --no-routes")
@@ -130,17 +140,23 @@ def subnet_set(session: Session, name: str, project: str, **wanted: Any) -> None
     session.say(answer, f"subnet {name} is changed")
 
 
+_COLUMNS: ColumnsOf[SubnetJson] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "NETWORK": lambda each: each["network"],
+    "CIDR": lambda each: each["cidr"],
+    "GATEWAY": lambda each: each["gateway"],
+    "DHCP": lambda each: each.get("service_address", ""),
+    "DNS": lambda each: ", ".join(each["dns"]),
+    "USED": lambda each: each["used_count"],
+    "FREE": lambda each: free_text(each).replace(",", ""),
+}
 subnet_list = list_command(
     subnet,
     ListSubnets,
     "List subnets.",
-    {
-        **{key.upper(): key for key in ("name", "project", "network", "cidr", "gateway")},
-        "DHCP": lambda each: each.get("service_address", ""),
-        "DNS": lambda each: ", ".join(each["dns"]),
-        "USED": "used_count",
-        "FREE": lambda each: free_text(each).replace(",", ""),
-    },
+    lambda answer: answer["subnets"],
+    _COLUMNS,
     right=["USED", "FREE"],
     optional=["DHCP", "DNS", "GATEWAY", "USED", "FREE", "NETWORK"],
     footer=no_footer,

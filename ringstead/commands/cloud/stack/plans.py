@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.output import safe_text
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.stacks import PlanJson
 
 _SIGNS: Final = {
     "create": ("+", "green"),
@@ -19,7 +21,9 @@ _SIGNS: Final = {
 }
 
 
-def print_plan(plan: Fields, *, err: bool = False) -> None:
+def print_plan(plan: PlanJson, *, err: bool = False) -> None:
+    """Print what a plan does to each resource, then its summary, warnings and problems. With `err`, on standard error."""
+
     def line(text: str, colour: str = "") -> None:
         click.echo(safe_text(text, colour), err=err)
 

@@ -7,15 +7,15 @@ import re
 import shlex
 import sys
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringstead.commands.cloud.options import combined, project_option
-from ringstead.commands.cloud.printing import short, show_list, show_pairs
-from ringstead.commands.cloud.resources import Fields, list_command
+from ringstead.commands.cloud.printing import ColumnsOf, short, show_list, show_pairs
+from ringstead.commands.cloud.resources import list_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.cloud.stack.following import ALL_LEVELS, follow, reason_text, state_text
 from ringstead.commands.cloud.stack.plans import print_plan
@@ -24,8 +24,14 @@ from ringstead.commands.groups import Group
 from ringstead.commands.output import safe_text
 from ringstead.errors import RingsteadError
 from scheduler.requests import stacks
-from scheduler.requests.base import Request
+from scheduler.requests.base import AnswerJson, Request
 from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.stacks import OutputJson, PlanJson, StackEventJson, StackJson, StackResourceJson
+
+    PlanRequest = Request[Any, AnswerJson[PlanJson]]
+    StackRequest = Request[Any, AnswerJson[StackJson]]
 
 _name = click.argument("name")
 _yes = click.option("--yes", "-y", is_flag=True, help="Don't ask.")
@@ -63,6 +69,7 @@ def _plan_request(
     existing: bool,
     converge: bool,
 ) -> PlanStack:
+    """Read a template with its environments and parameters, and return the request for its plan."""
     from ringstead.commands.cloud.stack.files import read_source
 
     return PlanStack(name, project, read_source(file, environments, parameters), patch=existing, converge=converge)
@@ -113,10 +120,13 @@ def apply(
         flags = safe_text(" ".join(f"--destroy-data {shlex.quote(path)}" for path in lacking))
         raise RingsteadError(f"nothing was changed, because this plan destroys data; to agree, add {flags}")
     _confirm("Apply this plan?", yes)
-    settings: Fields = {"rolls_back": rollback} | ({"timeout_s": timeout * 60.0} if timeout else {})
+    settings: dict[str, Any] = {"rolls_back": rollback}
+    if timeout:
+        settings["timeout_s"] = timeout * 60.0
+    request: StackRequest
     if found["stack_id"]:
         settings |= {"patch": asked.patch, "converge": asked.converge, "revision": found["revision"]}
-        request: Request[Any] = stacks.UpdateStack(
+        request = stacks.UpdateStack(
             found["stack_id"], asked.project, asked.source, destroy_data=tuple(at_risk), **settings
         )
     else:
@@ -130,28 +140,28 @@ def delete(session: Session, name: str, project: str, force: bool, yes: bool) ->
     """Delete a stack with its resources, also its volumes. It shows the plan, and asks first."""
     found = _shown_plan(session, PlanStackDeletion(name, project), force)
     _confirm(f"Delete stack {name}?", yes)
-    if (
-        not yes
-        and session.send(stacks.FindStack(found["stack_id"], project))["answer"]["revision"] != found["revision"]
-    ):
-        raise RingsteadError(f"nothing was deleted, because stack {name} has changed since this plan; try again")
+    if not yes:  # the question may have been open for long
+        current = session.send(stacks.FindStack(found["stack_id"], project))["answer"]
+        if current["revision"] != found["revision"]:
+            raise RingsteadError(f"nothing was deleted, because stack {name} has changed since this plan; try again")
     _run(session, stacks.DeleteStack(found["stack_id"], project))
 
 
-def _plan_of(session: Session, request: Request[Any]) -> Fields:
+def _plan_of(session: Session, request: PlanRequest) -> PlanJson:
     """Ask for a plan. If the template has several mistakes, each is printed on a line of its own."""
     try:
-        found: Fields = session.send(request)["answer"]
+        return session.send(request)["answer"]
     except RingsteadError as error:
-        if "\n" not in str(error):
+        mistakes = str(error).split("\n")
+        if len(mistakes) == 1:
             raise
-        for mistake in str(error).split("\n"):
+        for mistake in mistakes:
             click.echo(safe_text(mistake), err=True)
         raise type(error)("nothing was changed; correct the mistakes above") from None
-    return found
 
 
-def _shown_plan(session: Session, request: Request[Any], force: bool) -> Fields:
+def _shown_plan(session: Session, request: PlanRequest, force: bool) -> PlanJson:
+    """Ask for a plan, print it and return it. Raises RingsteadError if it has problems, unless `force`."""
     found = _plan_of(session, request)
     print_plan(found, err=session.as_json)
     if found["problems"] and not force:
@@ -160,22 +170,30 @@ def _shown_plan(session: Session, request: Request[Any], force: bool) -> Fields:
 
 
 def _confirm(question: str, yes: bool) -> None:
+    """Raise RingsteadError unless `yes` is set, or the user agrees at a terminal."""
     if not yes and not (sys.stdin.isatty() and click.confirm(question, err=True)):
         raise RingsteadError("nothing was changed; --yes approves the plan")
 
 
-def _run(session: Session, request: Request[Any], *, with_outputs: bool = False) -> None:
-    answer = {"stack": (found := session.send(request)["answer"])}
+def _run(session: Session, request: StackRequest, *, with_outputs: bool = False) -> None:
+    """Start an operation on a stack, follow it with `--wait`, and print the stack's state.
+
+    With `with_outputs`, the outputs follow if the operation was followed to its end.
+    """
+    found = session.send(request)["answer"]
+    details = None
     if session.wait and found["status"] == "IN_PROGRESS":
-        answer = {"stack": (found := follow(session, found))}
+        found = follow(session, found)
         if with_outputs:
-            answer = session.send(stacks.ShowStack(found["id"], found["project"]))["answer"]
-    session.say(answer, f"stack {found['name']}: {state_text(found)}")
-    if not session.as_json:
-        _print_outputs(answer.get("outputs", []))
+            details = session.send(stacks.ShowStack(found["id"], found["project"]))["answer"]
+    session.say(details or {"stack": found}, f"stack {found['name']}: {state_text(found)}")
+    if details and not session.as_json:
+        _print_outputs(details["outputs"])
 
 
-def _action(verb: str, request: Callable[[str, str], Request[Any]], help_text: str) -> None:
+def _action(verb: str, request: Callable[[str, str], StackRequest], help_text: str) -> None:
+    """Add a command that runs one operation on the stack NAME."""
+
     @stack.command(name=verb, help=help_text)
     @combined(_name, _wait, owner_command)
     def command(session: Session, name: str, project: str) -> None:
@@ -202,16 +220,18 @@ def cancel(session: Session, name: str, project: str, rollback: bool) -> None:
     _run(session, stacks.CancelStack(name, project, rollback))
 
 
+_COLUMNS: ColumnsOf[StackJson] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "STATE": state_text,
+    "CHANGED": lambda each: when_text(each["updated_s"] or each["created_s"]),
+}
 list_ = list_command(
     stack,
     stacks.ListStacks,
     "List stacks.",
-    {
-        "NAME": "name",
-        "PROJECT": "project",
-        "STATE": state_text,
-        "CHANGED": lambda each: when_text(each["updated_s"] or each["created_s"]),
-    },
+    lambda answer: answer["answer"],
+    _COLUMNS,
 )
 
 
@@ -223,50 +243,66 @@ def show(session: Session, name: str, project: str | None) -> None:
     found = details["stack"]
     resources = session.send(stacks.ListStackResources(found["id"], found["project"], ALL_LEVELS))["answer"]
     if session.as_json:
-        click.echo(json.dumps(details | {"resources": resources}))
+        click.echo(json.dumps({**details, "resources": resources}))
         return
-    pairs = {key: found[key].strip() for key in ("name", "id", "project", "description")} | {
+    pairs = {
+        "name": found["name"].strip(),
+        "id": found["id"],
+        "project": found["project"].strip(),
+        "description": found["description"].strip(),
         "state": state_text(found),
         "reason": reason_text(found),
         "changed": f"{when_text(found['updated_s'] or found['created_s'])} by {found['user']}",
         "tags": ", ".join(found["tags"]),
     }
     show_pairs([(key, safe_text(value)) for key, value in pairs.items()])
-    _print_values("Parameters", {key: each for key, each in details["parameters"].items() if key[:4] != "OS::"})
+    own_parameters = {key: value for key, value in details["parameters"].items() if not key.startswith("OS::")}
+    _print_values("Parameters", own_parameters)
     _print_outputs(details["outputs"])
     click.echo()
-    resources.sort(key=lambda each: each["path"].split("/"))
-    columns: Fields = {"RESOURCE": "path", "TYPE": "type", "STATE": state_text, "ID": _shown_id}
+    _print_resources(resources)
+
+
+def _print_resources(resources: list[StackResourceJson]) -> None:
+    """Print the table of a stack's resources, and below it why the innermost have failed and why others are kept."""
+    resources = sorted(resources, key=lambda each: each["path"].split("/"))
+    columns: ColumnsOf[StackResourceJson] = {
+        "RESOURCE": lambda each: each["path"],
+        "TYPE": lambda each: each["type"],
+        "STATE": state_text,
+        "ID": _shown_id,
+    }
     show_list(resources, columns, as_json=False)
     failed = [each for each in resources if each["status"] == "FAILED"]
     parents = {each["path"].rpartition("/")[0] for each in failed}
-    for each in (each for each in failed if each["path"] not in parents):
-        click.echo(safe_text(f"{each['path']}: {reason_text(each)}", "red"))
+    for each in failed:
+        if each["path"] not in parents:
+            click.echo(safe_text(f"{each['path']}: {reason_text(each)}", "red"))
     for each in resources:
         if each.get("is_kept") and each["status"] == "COMPLETE":
             click.echo(safe_text(f"{each['path']}: {each['reason']}", "yellow"))
 
 
-def _shown_id(resource: Fields) -> str:
-    """A UUID is cut as in other lists. A bucket's name stays whole."""
-    identifier: str = resource["physical_id"]
+def _shown_id(resource: StackResourceJson) -> str:
+    """Return a resource's id for the table. A UUID is cut as in other lists, and a bucket's name stays whole."""
+    identifier = resource["physical_id"]
     return short(identifier) if re.fullmatch(r"[0-9a-f]{8}-[0-9a-f-]{27}", identifier) else identifier
 
 
-def _print_outputs(outputs: list[Fields]) -> None:
-    _print_values(
-        "Outputs", {each["key"]: f"error: {each['error']}" if each["error"] else each["value"] for each in outputs}
-    )
+def _print_outputs(outputs: list[OutputJson]) -> None:
+    values = {each["key"]: f"error: {each['error']}" if each["error"] else each["value"] for each in outputs}
+    _print_values("Outputs", values)
 
 
-def _print_values(heading: str, values: Fields) -> None:
+def _print_values(heading: str, values: Mapping[str, object]) -> None:
+    """Print names and values under a heading, if there are any. Empty strings and other types are written as JSON."""
     if values:
         click.echo(f"\n{heading}:")
-    texts = {
-        key: each if each and isinstance(each, str) else json.dumps(each, ensure_ascii=False)
-        for key, each in values.items()
-    }
-    show_pairs([(safe_text(f"  {key}"), safe_text(text)) for key, text in texts.items()])
+    pairs = []
+    for key, value in values.items():
+        text = value if value and isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+        pairs.append((safe_text(f"  {key}"), safe_text(text)))
+    show_pairs(pairs)
 
 
 @stack.command()
@@ -277,8 +313,9 @@ def _print_values(heading: str, values: Fields) -> None:
 def events(session: Session, name: str, project: str | None, limit: int) -> None:
     """List what has happened to a stack, oldest first."""
     request = stacks.ListStackEvents(name, project or "", nested_depth=ALL_LEVELS, limit=limit, newest_first=True)
-    found = [each for each in reversed(session.send(request)["answer"]) if each["path"] or not each["ancestors"]]
-    columns = {
+    newest_first = session.send(request)["answer"]
+    found = [each for each in reversed(newest_first) if each["path"] or not each["ancestors"]]
+    columns: ColumnsOf[StackEventJson] = {
         "TIME": lambda each: when_text(each["time_s"]),
         "RESOURCE": lambda each: each["path"] or "(stack)",
         "STATE": state_text,

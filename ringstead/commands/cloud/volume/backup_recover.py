@@ -10,14 +10,20 @@ from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from ringstead.commands.cloud.client import CONTROLLER, Controller
-from ringstead.commands.cloud.following import Progress
 from ringstead.commands.cloud.options import cloud_command
-from ringstead.commands.cloud.volume.backup_replicate import fields_of, print_backups, surveyed, with_replicas
+from ringstead.commands.cloud.progress import Progress
+from ringstead.commands.cloud.volume.backup_replicate import (
+    BackupRow,
+    fields_of,
+    print_backups,
+    surveyed,
+    with_replicas,
+)
 from ringstead.commands.cluster.bucket_replicate import printable
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead_common.messages import short
@@ -26,6 +32,7 @@ from scheduler.requests.tasks import WaitForTask
 
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
+    from scheduler.answers.as_json.tasks import TaskJson
     from scheduler.backups.replica import Found
 
 TASKS_MAX: Final = 4
@@ -66,12 +73,15 @@ def recover(
 
     if "" in (into_project, of_project):
         raise UsageError("a project's name is empty; `ringstead project list` shows the names")
-    if bool(into_project) == same_projects and (same_projects or not dry_run):
+    has_both = into_project and same_projects
+    has_neither = not into_project and not same_projects
+    if has_both or (has_neither and not dry_run):
         raise UsageError("say who gets the backups: either --into-project NAME or --same-projects")
     place = place.strip().rstrip("/")
 
     async def fetch(sites: Sites) -> list[Found]:
-        async with (open_bucket if dry_run else open_for_recovery)(sites, place) as bucket:
+        opener = open_bucket if dry_run else open_for_recovery
+        async with opener(sites, place) as bucket:
             await _check_projects(sites, {into_project} if into_project else set())
             chosen = _chosen(await surveyed(bucket, place), place, sources, names, of_project or "")
         if same_projects:
@@ -89,6 +99,7 @@ def recover(
 
 
 def _chosen(found: list[Found], place: str, sources: Sequence[str], names: Sequence[str], project: str) -> list[Found]:
+    """Return the backups that the filters select. Raises UsageError if there is none, or if a name matches none."""
     from scheduler.backups.replica import choose
 
     if not found:
@@ -97,13 +108,15 @@ def _chosen(found: list[Found], place: str, sources: Sequence[str], names: Seque
     unknown = [f"of {short(one)!r}" for one in sources if not choose(found, [one], names, project)]
     unknown += [repr(short(one)) for one in names if not choose(found, sources, [one], project)]
     if unknown or not chosen:
-        which = " ".join(unknown[:1] + [f"in project {short(project)!r}"] * bool(project))
-        raise UsageError(f"{place} has no backup {which}; --dry-run without filters lists all")
+        which = unknown[:1]
+        if project:
+            which.append(f"in project {short(project)!r}")
+        raise UsageError(f"{place} has no backup {' '.join(which)}; --dry-run without filters lists all")
     return chosen
 
 
 async def _check_projects(sites: Sites, projects: set[str]) -> None:
-    """Whoever created a missing project later would get its backups."""
+    """Raise UsageError unless these projects exist. Whoever created a missing one later would get its backups."""
     from proxy.identity.user_store import UserStore
 
     users = UserStore(sites.store)
@@ -112,6 +125,7 @@ async def _check_projects(sites: Sites, projects: set[str]) -> None:
 
 
 def _owned_by(found: Found, project: str | None) -> Found:
+    """Return the backup with `project` as its owner, or unchanged without one."""
     return replace(found, record=replace(found.record, project=project)) if found.record and project else found
 
 
@@ -128,21 +142,22 @@ class _Recovery:
             self._left[each.source_id].append(each)
         self._turns = deque(self._left)
         self._running: deque[tuple[int, Found]] = deque()
-        self._rows: list[dict[str, Any]] = []
+        self._rows: list[BackupRow] = []
         self._progress = Progress()
 
-    def run(self) -> list[dict[str, Any]]:
-        try:
+    def run(self) -> list[BackupRow]:
+        """Recover the backups, up to TASKS_MAX at a time, and return what became of each one that was tried."""
+        with self._progress:
             while self._turns or self._running:
                 if self._turns and len(self._running) < TASKS_MAX:
-                    self._begin(self._left[self._turns.popleft()].pop())
+                    source_id = self._turns.popleft()
+                    self._begin(self._left[source_id].pop())
                 else:
                     self._poll()
-        finally:
-            self._progress.clear()
         return self._rows
 
     def _begin(self, found: Found) -> None:
+        """Start the task that copies a backup. One that is unusable, refused or here already ends at once."""
         if found.record is None or found.problem or self._dry_run:
             self._end(found, found.state, found.problem)
             return
@@ -160,20 +175,34 @@ class _Recovery:
             self._end(found, "already here", "")
 
     def _poll(self) -> None:
-        """Ask for each task, and show the oldest."""
+        """Ask for each running task, and end the backups whose task has. Only the oldest is waited for and shown."""
         for position, (task_id, found) in enumerate(list(self._running)):
-            task = self._controller.send(WaitForTask(task_id=task_id, within_s=0 if position else POLL_S))["task"]
-            if task["state"] != "open":
-                self._running.remove((task_id, found))
-                problem = (task["error"] or "its task has failed") if task["state"] == "failed" else ""
-                self._end(found, "failed" if problem else "recovered", problem)
-            elif not position:
-                waiting = len(self._turns) if self._newest else sum(map(len, self._left.values()))
-                line = f"{waiting + len(self._running):,} to go; {fields_of(found)['name']}: {task['progress']:.0%}"
-                line += f" (again: {task['error']})" if task["error"] else ""
-                self._progress.show(printable(line.encode()))
+            is_oldest = position == 0
+            request = WaitForTask(task_id=task_id, within_s=POLL_S if is_oldest else 0)
+            task = self._controller.send(request)["task"]
+            if task["state"] == "open":
+                if is_oldest:
+                    self._show(found, task)
+                continue
+            self._running.remove((task_id, found))
+            if task["state"] == "failed":
+                self._end(found, "failed", task["error"] or "its task has failed")
+            else:
+                self._end(found, "recovered", "")
+
+    def _show(self, found: Found, task: TaskJson) -> None:
+        """Show how many backups are left, and the progress of this one."""
+        waiting = len(self._turns) if self._newest else sum(map(len, self._left.values()))
+        line = f"{waiting + len(self._running):,} to go; {fields_of(found)['name']}: {task['progress']:.0%}"
+        if task["error"]:
+            line += f" (again: {task['error']})"
+        self._progress.show(printable(line.encode()))
 
     def _end(self, found: Found, state: str, problem: str) -> None:
+        """Record what became of a backup, and give its source another turn.
+
+        After a problem, its next older backup comes at once. Otherwise that comes last, or with `newest` never.
+        """
         self._rows.append(fields_of(found) | {"state": state, "problem": problem})
         if not self._left[found.source_id]:
             return

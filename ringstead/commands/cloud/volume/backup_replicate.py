@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NotRequired, TypedDict, TypeVar
 
 import click
 
-from ringstead.commands.cloud.following import Progress
 from ringstead.commands.cloud.options import cloud_command, given
-from ringstead.commands.cloud.printing import show_list
+from ringstead.commands.cloud.printing import ColumnsOf, show_list
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.cluster.bucket_compare import compare_link
 from ringstead.commands.cluster.bucket_replicate import chosen_link, printable, rate_of, set_link, show, stop_link
@@ -26,6 +26,21 @@ if TYPE_CHECKING:
     from scheduler.backups.replica import Found, ReplicaBucket
 
 T = TypeVar("T")
+
+
+class BackupRow(TypedDict):
+    """A replicated backup, as `--json` and `print_backups` show it."""
+
+    id: str
+    name: str
+    project: str
+    source_kind: str
+    source_id: str
+    source_name: str
+    created_s: float | None
+    state: str
+    problem: str
+    only_at_target: NotRequired[bool]
 
 
 @click.command()
@@ -59,7 +74,8 @@ def replicate(
     Existing and new backups are copied in the background. Repeat the command to change an option; the others stay. Without
     options it shows the backlog.
     """
-    changes, rate = given(**options), rate_of(limit)
+    changes = given(**options)
+    rate = rate_of(limit)
     if deletions is not None:
         changes |= dict.fromkeys(("delete_markers", "deletions"), deletions == "all")
     sets = bool(changes or create or rate is not None)
@@ -112,10 +128,12 @@ def compare(
 
 
 def _print_comparison(here: Sequence[Found], there: Sequence[Found], place: str, as_json: bool) -> int:
-    ours, theirs = {each.id for each in here}, {each.id for each in there}
-    rows = [{**fields_of(each), "only_at_target": each.id not in ours} for each in there]
-    missing = {"state": "missing", "problem": "", "only_at_target": False}
-    rows += [fields_of(each) | missing for each in here if each.id not in theirs]
+    """Print the state of each backup at the target. Return the exit code: 1 unless all of `here` are complete there."""
+    ours = {each.id for each in here}
+    theirs = {each.id for each in there}
+    rows = [fields_of(each) | {"only_at_target": each.id not in ours} for each in there]
+    missing = [fields_of(each) for each in here if each.id not in theirs]
+    rows += [row | {"state": "missing", "problem": "", "only_at_target": False} for row in missing]
     print_backups(rows, as_json)
     complete_count = sum(each.id in ours and not each.problem for each in there)
     if not as_json:
@@ -124,7 +142,7 @@ def _print_comparison(here: Sequence[Found], there: Sequence[Found], place: str,
 
 
 def with_replicas(data: Path, config: Path | None, work: Callable[[Sites], Awaitable[T]]) -> T:
-    """As `with_sites`, for work on replica buckets. Raises RingsteadError."""
+    """Run work on replica buckets with `with_sites`, and return its result. Its HypervisorError becomes RingsteadError."""
     from scheduler.drivers.hypervisor import HypervisorError
 
     try:
@@ -134,18 +152,15 @@ def with_replicas(data: Path, config: Path | None, work: Callable[[Sites], Await
 
 
 async def surveyed(bucket: ReplicaBucket, title: str, *, verify: bool = False) -> list[Found]:
-    """The backups in a bucket, with a line of progress meanwhile."""
+    """Return the backups in a bucket, and show a line of progress meanwhile."""
     from scheduler.backups.replica import survey
 
-    progress = Progress()
-    try:
+    with Progress() as progress:
         return await survey(bucket, lambda done: progress.show(f"reading {title}: {done:.0%}"), verify=verify)
-    finally:
-        progress.clear()
 
 
-def fields_of(found: Found) -> dict[str, Any]:
-    """The fields for --json and `print_backups`."""
+def fields_of(found: Found) -> BackupRow:
+    """Return the row for a backup. If its manifest is unreadable, ids stand in for the names."""
     record = found.record
     return {
         "id": found.id,
@@ -160,15 +175,15 @@ def fields_of(found: Found) -> dict[str, Any]:
     }
 
 
-def print_backups(rows: Sequence[dict[str, Any]], as_json: bool) -> None:
-    """A table, the oldest first, and below it what is wrong."""
+def print_backups(rows: Sequence[BackupRow], as_json: bool) -> None:
+    """Print backups, the oldest first, as JSON or as a table with their problems below it."""
     rows = sorted(rows, key=lambda row: row["created_s"] or 0)
-    columns: dict[str, Any] = {
+    columns: ColumnsOf[BackupRow] = {
         "NAME": lambda row: printable(row["name"].encode()),
         "PROJECT": lambda row: printable(row["project"].encode()),
         "OF": lambda row: printable(f"{row['source_kind']} {row['source_name']}".strip().encode()),
         "CREATED": lambda row: when_text(row["created_s"]) if row["created_s"] else "",
-        "STATE": lambda row: row["state"] + ", only there" * row.get("only_at_target", False),
+        "STATE": lambda row: f"{row['state']}, only there" if row.get("only_at_target") else row["state"],
     }
     show_list(rows, columns, as_json=as_json)
     for row in rows:
@@ -177,6 +192,7 @@ def print_backups(rows: Sequence[dict[str, Any]], as_json: bool) -> None:
 
 
 async def _container(sites: Sites) -> ContainerSettings:
+    """Return the settings of the container that holds the backups, which is created if it is missing."""
     from proxy.store.backup_container import CONTAINER, create_backup_container
     from proxy.store.data_format import has_format_3
     from proxy.store.model import NoSuchContainer

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ringstead.commands.cloud.options import combined, filled, given, project_option
-from ringstead.commands.cloud.printing import show_list
-from ringstead.commands.cloud.resources import Fields, Pairs, delete_command, list_command, show_command
+from ringstead.commands.cloud.printing import ColumnsOf, show_list
+from ringstead.commands.cloud.resources import Pairs, delete_command, list_command, show_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.volume.backup_recover import recover
 from ringstead.commands.cloud.volume.backup_replicate import compare, replicate
-from ringstead.commands.cloud.when import Duration, duration_text, when_text
+from ringstead.commands.cloud.when import Duration, when_text
 from ringstead.commands.control_backup import backup_cluster
 from ringstead.commands.control_schedule import control
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
+from ringstead_common.duration_text import compact_duration
 from ringstead_common.durations import parse_time_of_day_s
 from scheduler.requests.backups import (
     CreateBackup,
@@ -41,9 +42,13 @@ from scheduler.requests.backups import (
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.backups import BackupJson, BackupStatusJson, ScheduleJson
+    from scheduler.answers.as_json.servers import ServerWorkJson
+    from scheduler.answers.as_json.storage import VolumeWorkJson
+    from scheduler.answers.as_json.tasks import TaskJson
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
 
-_KEEP: Final = ("last", "daily", "weekly", "monthly")
+
 _RESTORE_OPTIONS: Final = {
     "new_server": {"zone", "network", "stopped"},
     "into_server": set[str](),
@@ -65,6 +70,7 @@ class TimeOfDay(click.ParamType[int]):
 
 
 def _when(time_s: float) -> str:
+    """Return a time as text, or nothing for 0."""
     return when_text(time_s) if time_s else ""
 
 
@@ -99,48 +105,56 @@ def create(session: Session, name: str | None, **wanted: Any) -> None:
     session.run(CreateBackup(name or "", id=str(uuid.uuid4()), **given(**wanted)), "backup")
 
 
+_COLUMNS: ColumnsOf[BackupJson] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
+    "STATE": lambda each: each["state"],
+    "CREATED": lambda each: when_text(each["created_s"]),
+    "READ": lambda each: short_size_text(each["read_bytes"]),
+    "ADDED": lambda each: short_size_text(each["stored_bytes"]),
+    "LOCKED UNTIL": lambda each: _when(each["locked_until_s"]),
+}
 list_ = list_command(
     backup,
     ListBackups,
     "List backups, or those of the server or volume SOURCE.",
-    {
-        "NAME": "name",
-        "PROJECT": "project",
-        "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
-        "STATE": "state",
-        "CREATED": lambda each: when_text(each["created_s"]),
-        "READ": lambda each: short_size_text(each["read_bytes"]),
-        "ADDED": lambda each: short_size_text(each["stored_bytes"]),
-        "LOCKED UNTIL": lambda each: _when(each["locked_until_s"]),
-    },
+    lambda answer: answer["backups"],
+    _COLUMNS,
     options=[click.argument("source", required=False), project_option],
     right=["READ", "ADDED"],
 )
 
 
-@show_command(backup, ShowBackup)
-def show(found: Fields) -> Pairs:
+@show_command(backup, ShowBackup, lambda answer: answer["backup"])
+def show(found: BackupJson) -> Pairs:
     """Show a backup."""
+    disks = [f"{each['name']} ({short_size_text(each['size_bytes'])})" for each in found["contents"]]
+    read = short_size_text(found["read_bytes"])
+    if found["increments"]:
+        read += ", changed blocks only"
+    test = ""
+    if found["tested_s"]:
+        test = f"{when_text(found['tested_s'])}: {found['test_fault'] or 'passed'}"
     return [
-        *((field, found[field]) for field in ("id", "name", "project", "state", "fault", "note")),
+        ("id", found["id"]),
+        ("name", found["name"]),
+        ("project", found["project"]),
+        ("state", found["state"]),
+        ("fault", found["fault"]),
+        ("note", found["note"]),
         ("of", f"{found['source_kind']} {found['source_name']}"),
-        (
-            "disks",
-            ", ".join(f"{each['name']} ({short_size_text(each['size_bytes'])})" for each in found["contents"]),
-        ),
-        ("read", short_size_text(found["read_bytes"]) + (", changed blocks only" if found["increments"] else "")),
+        ("disks", ", ".join(disks)),
+        ("read", read),
         ("added", short_size_text(found["stored_bytes"])),
         ("created", when_text(found["created_s"])),
         ("verified", _when(found["verified_s"])),
-        (
-            "test restore",
-            f"{_when(found['tested_s'])}: {found['test_fault'] or 'passed'}" if found["tested_s"] else "",
-        ),
+        ("test restore", test),
         ("locked until", _when(found["locked_until_s"])),
     ]
 
 
-def _schedules_text(row: dict[str, Any]) -> str:
+def _schedules_text(row: BackupStatusJson) -> str:
     return f"those of database {row['database']}" if row.get("database") else ", ".join(row["schedules"])
 
 
@@ -154,16 +168,18 @@ def status(session: Session, age_s_max: int | None, project: str | None) -> None
     """Show the age of each server's newest verified backup. Exits with 1 if there is a problem."""
     rows = session.send(ShowProtection(**filled(project=project)))["sources"]
     for row in rows:
-        if age_s_max and not row["problem"] and (row["age_s"] is None or row["age_s"] > age_s_max):
-            row["problem"] = f"no verified backup in the last {duration_text(age_s_max)}"
-    columns: dict[str, Any] = {
+        if not age_s_max or row["problem"]:
+            continue
+        if row["age_s"] is None or row["age_s"] > age_s_max:
+            row["problem"] = f"no verified backup in the last {compact_duration(age_s_max)}"
+    columns: ColumnsOf[BackupStatusJson] = {
         "NAME": lambda each: f"{each['kind']} {each['name']}",
-        "PROJECT": "project",
+        "PROJECT": lambda each: each["project"],
         "SCHEDULES": _schedules_text,
         "NEWEST VERIFIED": lambda each: each["backup"] or "none",
-        "AGE": lambda each: "" if each["age_s"] is None else duration_text(each["age_s"]),
+        "AGE": lambda each: "" if each["age_s"] is None else compact_duration(each["age_s"]),
         "RESTORE TESTED": lambda each: _when(each["tested_s"]),
-        "PROBLEM": "problem",
+        "PROBLEM": lambda each: each["problem"],
     }
     show_list(rows, columns, right=["AGE"], as_json=session.as_json)
     if any(row["problem"] for row in rows):
@@ -204,29 +220,46 @@ def restore(session: Session, **wanted: Any) -> None:
     if len(targets) != 1:
         raise UsageError("give one of --new-server, --into-server, --new-volume and --into-volume")
     target = targets[0]
-    flag, noun = target.replace("_", "-"), target.partition("_")[2]
-    for option in sorted(set[str]().union(*_RESTORE_OPTIONS.values()) - _RESTORE_OPTIONS[target]):
+    all_options = set[str]().union(*_RESTORE_OPTIONS.values())
+    for option in sorted(all_options - _RESTORE_OPTIONS[target]):
         if wanted[option]:
-            raise UsageError(f"--{option} cannot be combined with --{flag}")
-    if noun == "volume" and len(wanted["disks"]) > 1:
-        raise UsageError("a volume holds one disk: give --disk once")
-    answer = session.send(_restore_request(target, wanted))
-    build = answer[noun]["task"]
-    if session.wait and build and build["id"] != answer["task"]:
-        session.wait_for(build["id"])
-    session.finish(answer, noun)
-
-
-def _restore_request(target: str, wanted: Mapping[str, Any]) -> Request[Any]:
-    """`target` is a key of `_RESTORE_OPTIONS`."""
+            raise UsageError(f"--{option} cannot be combined with --{target.replace('_', '-')}")
     which = (wanted["name"], wanted["project"], wanted[target])
     options = given(**{option: wanted[option] for option in _RESTORE_OPTIONS[target]})
-    disks, disk = wanted["disks"], next(iter(wanted["disks"]), "")
+    disks = wanted["disks"]
     if target == "new_server":
-        return RestoreNewServer(*which, disks=disks, id=str(uuid.uuid4()), **options)
-    if target == "new_volume":
-        return RestoreNewVolume(*which, disk=disk, id=str(uuid.uuid4()), **options)
-    return RestoreIntoServer(*which, disks) if target == "into_server" else RestoreIntoVolume(*which, disk)
+        _restore_server(session, RestoreNewServer(*which, disks=disks, id=str(uuid.uuid4()), **options))
+    elif target == "into_server":
+        _restore_server(session, RestoreIntoServer(*which, disks))
+    elif target == "new_volume":
+        _restore_volume(session, RestoreNewVolume(*which, disk=_only_disk(disks), id=str(uuid.uuid4()), **options))
+    else:
+        _restore_volume(session, RestoreIntoVolume(*which, _only_disk(disks)))
+
+
+def _only_disk(disks: Sequence[str]) -> str:
+    """Return the value of `--disk` for a volume, or nothing. Raises UsageError if there are several."""
+    if len(disks) > 1:
+        raise UsageError("a volume holds one disk: give --disk once")
+    return disks[0] if disks else ""
+
+
+def _restore_server(session: Session, request: Request[Any, ServerWorkJson]) -> None:
+    answer = session.send(request)
+    _await_earlier_task(session, answer["server"]["task"], answer["task"])
+    session.finish(answer, "server")
+
+
+def _restore_volume(session: Session, request: Request[Any, VolumeWorkJson]) -> None:
+    answer = session.send(request)
+    _await_earlier_task(session, answer["volume"]["task"], answer["task"])
+    session.finish(answer, "volume")
+
+
+def _await_earlier_task(session: Session, task: TaskJson | None, restore_id: int) -> None:
+    """With `--wait`, follow the task that builds the target of a restore, unless it is the restore's own."""
+    if session.wait and task and task["id"] != restore_id:
+        session.wait_for(task["id"])
 
 
 @backup.command()
@@ -273,7 +306,7 @@ _schedule_options = combined(
 
 
 def _settings(options: dict[str, Any]) -> ScheduleSettings:
-    """What `_schedule_options` say. A list that was not given stays, and an empty value empties it."""
+    """Return the settings that `_schedule_options` give. A list that was not given stays, and an empty value empties it."""
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
 
     fields = dict(options)
@@ -282,8 +315,20 @@ def _settings(options: dict[str, Any]) -> ScheduleSettings:
     return ScheduleSettings(**fields)
 
 
-def _summary(found: dict[str, Any]) -> str:
-    when = "paused" if found["paused"] else f"every {duration_text(found['every_s'])}"
+def _keeps_text(found: ScheduleJson) -> str:
+    """Return which backups a schedule keeps, such as `7 last, 4 weekly`."""
+    counts = {
+        "last": found["keep_last"],
+        "daily": found["keep_daily"],
+        "weekly": found["keep_weekly"],
+        "monthly": found["keep_monthly"],
+    }
+    return ", ".join(f"{count} {rule}" for rule, count in counts.items() if count)
+
+
+def _summary(found: ScheduleJson) -> str:
+    """Return one line that says how often a schedule runs, and what it covers."""
+    when = "paused" if found["paused"] else f"every {compact_duration(found['every_s'])}"
     return f"backup schedule {found['name']}: {when}; covers {', '.join(found['covers']) or 'nothing at present'}"
 
 
@@ -303,21 +348,23 @@ def schedule_set(session: Session, name: str, project: str, **wanted: Any) -> No
     session.say(answer, _summary(answer["schedule"]))
 
 
+_SCHEDULE_COLUMNS: ColumnsOf[ScheduleJson] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "EVERY": lambda each: compact_duration(each["every_s"]),
+    "NEXT": lambda each: "paused" if each["paused"] else when_text(each["next_s"]),
+    "KEEPS": _keeps_text,
+    "LOCK": lambda each: compact_duration(each["lock_s"]) if each["lock_s"] else "",
+    "TEST": lambda each: compact_duration(each["test_every_s"]) if each["test_every_s"] else "never",
+    "TAGS": lambda each: ", ".join(each["tags"]),
+    "COVERS": lambda each: ", ".join(each["covers"]),
+}
 schedule_list = list_command(
     schedule,
     ListSchedules,
     "List schedules.",
-    {
-        "NAME": "name",
-        "PROJECT": "project",
-        "EVERY": lambda each: duration_text(each["every_s"]),
-        "NEXT": lambda each: "paused" if each["paused"] else when_text(each["next_s"]),
-        "KEEPS": lambda each: ", ".join(f"{each[f'keep_{rule}']} {rule}" for rule in _KEEP if each[f"keep_{rule}"]),
-        "LOCK": lambda each: duration_text(each["lock_s"]) if each["lock_s"] else "",
-        "TEST": lambda each: duration_text(each["test_every_s"]) if each["test_every_s"] else "never",
-        "TAGS": lambda each: ", ".join(each["tags"]),
-        "COVERS": lambda each: ", ".join(each["covers"]),
-    },
+    lambda answer: answer["schedules"],
+    _SCHEDULE_COLUMNS,
 )
 
 

@@ -11,11 +11,12 @@ import click
 
 from ringstead.commands.cloud.printing import show_pairs
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
-from ringstead.commands.cloud.when import Duration, duration_text
+from ringstead.commands.cloud.when import Duration
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
+from ringstead_common.duration_text import compact_duration
 from scheduler.pools.safety.words import amount, counted, named, utc_minute
 from scheduler.requests.ring_upkeep import (
     RecoverRingDisks,
@@ -66,29 +67,40 @@ def set_(
     failover_after: int | None,
 ) -> None:
     """Set the pace of repairs, scrubs and replacements."""
-    rate = None if repair_rate is None else 0 if repair_rate == "unlimited" else max(1, round(parse_rate(repair_rate)))
+    rate = parse_rate_limit(repair_rate, unlimited="unlimited")
     request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after)
     if request == SetRingUpkeep():
         raise UsageError("nothing to set: give --repair-rate, --scrub-every, --replace-after or --failover-after")
     _show(session.send(request, typed=True), session.as_json)
 
 
+def parse_rate_limit(text: str | None, *, unlimited: str) -> int | None:
+    """Parse an option's rate into bytes a second: at least 1, or 0 for the word `unlimited`. None stays None."""
+    if text is None:
+        return None
+    if text == unlimited:
+        return 0
+    return max(1, round(parse_rate(text)))
+
+
+def _period_text(duration_s: float) -> str:
+    return compact_duration(duration_s) if duration_s else "never"
+
+
 def _show(found: RingUpkeep, as_json: bool) -> None:
+    """Print the ring's settings, the copies that are being replaced, and the problems."""
     if as_json:
         click.echo(json.dumps(asdict(found)))
         return
-    rate, every_s, after_s = (
-        found.settings.repair_bytes_per_s,
-        found.settings.scrub_every_s,
-        found.settings.replace_after_s,
-    )
+    settings = found.settings
+    rate = settings.repair_bytes_per_s
     show_pairs(
         [
             ("directories", ", ".join(found.stores) or "none: the ring is not set up"),
             ("repair rate", f"{size_text(rate)}/s for each host" if rate else "unlimited"),
-            ("scrub every", duration_text(every_s) if every_s else "never"),
-            ("replace after", duration_text(after_s) if after_s else "never"),
-            ("failover after", duration_text(silent_s) if (silent_s := found.settings.failover_after_s) else "never"),
+            ("scrub every", _period_text(settings.scrub_every_s)),
+            ("replace after", _period_text(settings.replace_after_s)),
+            ("failover after", _period_text(settings.failover_after_s)),
             *map(_line, found.replacements),
             *(("problem", problem) for problem in found.problems),
         ]
@@ -96,6 +108,7 @@ def _show(found: RingUpkeep, as_json: bool) -> None:
 
 
 def _line(each: Replacement) -> tuple[str, str]:
+    """Return the label and text that show the replacement of one copy."""
     if each.obstacle:
         return "cannot move", f"{each.disk}: {each.obstacle}"
     return "moving", f"{each.disk}: from {each.old} to {each.new}, {int(each.progress * 100)}% done"
@@ -159,6 +172,7 @@ def repair(session: Session, name: str, is_server: bool, backup: str | None, zer
 
 
 def _rewritten_line(done: Rewritten) -> str:
+    """Return the line that says which lost sectors of a disk were written, and with what."""
     size = amount(sum(each.length for each in done.ranges))
     what = f"{size} in {counted(len(done.ranges), 'range', 'ranges')} from offset {done.ranges[0].offset}"
     if not done.backup:

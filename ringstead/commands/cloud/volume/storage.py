@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
 from ringstead.commands.cloud.options import given
-from ringstead.commands.cloud.printing import short, show_list
-from ringstead.commands.cloud.resources import Fields, delete_command, list_command
+from ringstead.commands.cloud.printing import ColumnsOf, short, show_list
+from ringstead.commands.cloud.resources import delete_command, list_command
 from ringstead.commands.cloud.safety import COLUMN, storage_cell
 from ringstead.commands.cloud.session import Session, pass_session, task_command
 from ringstead.commands.cloud.volume import ring_upkeep, storage_changes, storage_replace
-from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
 from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text, size_text
 from scheduler.requests.storage import DeleteVolumeType, ListStorage, ListVolumeTypes, SetVolumeType
 from scheduler.requests.volumes import MoveVolume
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.storage import StorageJson, VolumeTypeJson
 
 
 @click.command()
@@ -55,33 +56,37 @@ def storage(session: Session) -> None:
         raise UsageError(f"put the options after `{context.invoked_subcommand}` and its arguments")
 
 
-def _used_text(sr: Mapping[str, Any]) -> str:
-    """Controllers of version 0.3 do not say it."""
-    return f"{sr['used_bytes'] / sr['size_bytes']:.0%}" if "used_bytes" in sr and sr["size_bytes"] else ""
+def _used_text(sr: StorageJson) -> str:
+    """Return the used share of a storage repository in percent. Controllers of version 0.3 do not send it."""
+    if "used_bytes" not in sr or not sr["size_bytes"]:
+        return ""
+    return f"{sr['used_bytes'] / sr['size_bytes']:.0%}"
 
 
-def _print_problems(srs: list[Fields]) -> None:
+def _print_problems(srs: list[StorageJson]) -> None:
     for sr in srs:
         for problem in sr.get("problems", ()):
             click.echo(f"storage {sr['name']} cannot be used by {problem}", err=True)
 
 
+_STORAGE_COLUMNS: ColumnsOf[StorageJson] = {
+    "ID": lambda each: short(each["id"]),
+    "NAME": lambda each: each["name"],
+    "POOL": lambda each: each["pool"],
+    "ZONE": lambda each: zone_text(each["zone"]),
+    "KIND": lambda each: "shared" if each["shared"] else "local",
+    "SIZE": lambda each: short_size_text(each["size_bytes"]),
+    "FREE": lambda each: short_size_text(each["free_bytes"]),
+    "USED": _used_text,
+    "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
+    COLUMN: storage_cell,
+}
 storage_list = list_command(
     storage,
     ListStorage,
     "List the storage repositories (SRs) of all pools.",
-    {
-        "ID": lambda each: short(each["id"]),
-        "NAME": "name",
-        "POOL": "pool",
-        "ZONE": lambda each: zone_text(each["zone"]),
-        "KIND": lambda each: "shared" if each["shared"] else "local",
-        "SIZE": lambda each: short_size_text(each["size_bytes"]),
-        "FREE": lambda each: short_size_text(each["free_bytes"]),
-        "USED": _used_text,
-        "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
-        COLUMN: storage_cell,
-    },
+    lambda answer: answer["srs"],
+    _STORAGE_COLUMNS,
     right=["SIZE", "FREE", "USED"],
     options=[],
     footer=_print_problems,
@@ -94,6 +99,8 @@ def type_() -> None:
 
 
 def _defining_command(verb: str, help_text: str) -> None:
+    """Add the command `volume type create` or `volume type set`, which have the same options."""
+
     @type_.command(name=verb, help=help_text)
     @click.argument("name")
     @click.option("--sr", "srs", multiple=True, metavar="SR", help="This storage repository; may be repeated.")
@@ -102,28 +109,33 @@ def _defining_command(verb: str, help_text: str) -> None:
     @click.option("--bandwidth", metavar="RATE", help="Bytes a second for each volume, such as 100MiB; 0: no limit.")
     @pass_session
     def run(session: Session, bandwidth: str | None, **wanted: Any) -> None:
-        rate = None if bandwidth is None else 0 if bandwidth == "0" else max(1, round(parse_rate(bandwidth)))
+        rate = ring_upkeep.parse_rate_limit(bandwidth, unlimited="0")
         answer = session.send(SetVolumeType(existing=verb == "set", bytes_per_s=rate, **wanted))
-        where = _where(answer["type"], session.send(ListStorage())["srs"])
-        limits = f"; at most {text}" if (text := _limits(answer["type"])) else ""
-        session.say(answer, f"volume type {wanted['name']}: {where}{limits}")
+        srs = session.send(ListStorage())["srs"]
+        text = f"volume type {wanted['name']}: {_where(answer['type'], srs)}"
+        if limits := _limits(answer["type"]):
+            text += f"; at most {limits}"
+        session.say(answer, text)
 
 
 _defining_command("create", "Create a volume type.")
 _defining_command("set", "Replace a volume type's SRs and tags, or change its limits. Its volumes stay where they are.")
 
 
-def _limits(volume_type: dict[str, Any]) -> str:
-    """Empty without limits. A 0.2 controller sends none."""
-    iops, bytes_per_s = volume_type.get("iops"), volume_type.get("bytes_per_s")
-    return ", ".join(filter(None, (iops and f"{iops} IOPS", bytes_per_s and f"{size_text(bytes_per_s)}/s")))
+def _limits(volume_type: VolumeTypeJson) -> str:
+    """Return a volume type's limits of IOPS and bandwidth, or nothing. A 0.2 controller sends none."""
+    limits = []
+    if iops := volume_type.get("iops"):
+        limits.append(f"{iops} IOPS")
+    if bytes_per_s := volume_type.get("bytes_per_s"):
+        limits.append(f"{size_text(bytes_per_s)}/s")
+    return ", ".join(limits)
 
 
-def _where(volume_type: dict[str, Any], srs: list[dict[str, Any]]) -> str:
-    return (
-        ", ".join(f"{sr['name']} ({sr['pool']})" for sr in srs if volume_type["name"] in sr["types"])
-        or "no SR at present"
-    )
+def _where(volume_type: VolumeTypeJson, srs: list[StorageJson]) -> str:
+    """Return the names of those storage repositories that belong to a volume type."""
+    names = [f"{sr['name']} ({sr['pool']})" for sr in srs if volume_type["name"] in sr["types"]]
+    return ", ".join(names) or "no SR at present"
 
 
 @type_.command(name="list")
@@ -131,14 +143,15 @@ def _where(volume_type: dict[str, Any], srs: list[dict[str, Any]]) -> str:
 def type_list(session: Session) -> None:
     """List volume types."""
     srs = session.send(ListStorage())["srs"]
+    columns: ColumnsOf[VolumeTypeJson] = {
+        "NAME": lambda each: each["name"],
+        "TAGS": lambda each: ", ".join(each["tags"]),
+        "LIMITS": _limits,
+        "STORAGE": lambda each: _where(each, srs),
+    }
     show_list(
         session.send(ListVolumeTypes())["types"],
-        {
-            "NAME": "name",
-            "TAGS": lambda each: ", ".join(each["tags"]),
-            "LIMITS": _limits,
-            "STORAGE": lambda each: _where(each, srs),
-        },
+        columns,
         as_json=session.as_json,
     )
 

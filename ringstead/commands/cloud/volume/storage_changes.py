@@ -30,6 +30,7 @@ _hosts = click.option(
 
 
 def _secret_file(what: str) -> Callable[[F], F]:
+    """Return the option `--secret-file`, whose help says `what` the file has."""
     return click.option(
         "--secret-file",
         type=click.Path(dir_okay=False, path_type=Path),
@@ -100,6 +101,7 @@ def ceph(session: Session, user: str, secret_file: Path | None, **wanted: Any) -
 
 
 def _add(session: Session, kind: str, **wanted: Any) -> None:
+    """Add storage of a kind to the hosts, and print the result. `wanted` has the other fields of its `StorageSpec`."""
     from scheduler.drivers.storage import StorageKind, StorageSpec
 
     _change(session, AddStorage(StorageSpec(kind=StorageKind(kind), **wanted)), "added on")
@@ -127,8 +129,13 @@ def set_(
     """Change a storage's tags, or how hosts reach it."""
     from scheduler.drivers.storage import StorageChange
 
-    secret = _secret(name, secret_file) if user or secret_file else "" if user == "" else None
-    change = StorageChange(tuple(filter(None, tags)) if tags else None, addresses or None, user, secret, repair)
+    secret = None
+    if user or secret_file:
+        secret = _secret(name, secret_file)
+    elif user == "":  # the secret is removed with its user
+        secret = ""
+    new_tags = tuple(filter(None, tags)) if tags else None
+    change = StorageChange(new_tags, addresses or None, user, secret, repair)
     if change == StorageChange():
         raise UsageError("nothing to set: give --tag, --address, --user, --secret-file or --repair")
     _change(session, SetStorage(name, change), "changed on")
@@ -156,6 +163,7 @@ def default(session: Session, storage: str | None) -> None:
 
 
 def _change(session: Session, request: Request[StorageOutcome], done: str) -> None:
+    """Send a change of storage, and print the hosts on which it was `done`, and those that get it later."""
     outcome = session.send(request, typed=True)
     text = f"storage {outcome.name}: {done} {', '.join(outcome.hosts) or 'no host yet'}"
     if outcome.absent_hosts:

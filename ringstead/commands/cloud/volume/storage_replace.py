@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests.storage import ReplaceDrive, ShowDriveProgress
@@ -64,21 +64,22 @@ def follow_drive(
     poll: Callable[[], DriveProgress], *, quiet: bool, now_s: Callable[[], float] = time.monotonic
 ) -> DriveProgress:
     """Show the progress until all copies are current. `poll` waits a moment. Raises RingsteadError if they are stuck."""
-    line = Progress()
-    last, moved_s, blocked_s = -1.0, now_s(), math.inf
-    try:
-        while not (found := poll()).is_done:
-            if not quiet:
-                line.show(_progress_text(found))
-            if found.progress != last:
-                last, moved_s = found.progress, now_s()
+    last_progress = -1.0
+    moved_s = now_s()
+    blocked_s = math.inf
+    with Progress(quiet=quiet) as line:
+        while True:
+            found = poll()
+            if found.is_done:
+                return found
+            line.show(_progress_text(found))
+            if found.progress != last_progress:
+                last_progress = found.progress
+                moved_s = now_s()
             blocked_s = min(blocked_s, now_s()) if found.obstacle else math.inf
             if now_s() - blocked_s > OBSTACLE_S_MAX or now_s() - moved_s > STALL_S_MAX:
                 why = found.obstacle or "the copies make no progress"
                 raise RingsteadError(f"{found.new} is not filled: {why}. It resumes automatically once that is fixed")
-    finally:
-        line.clear()
-    return found
 
 
 def _progress_text(found: DriveProgress) -> str:
@@ -86,6 +87,7 @@ def _progress_text(found: DriveProgress) -> str:
 
 
 def _outcome(found: DriveProgress) -> str:
+    """Return how far the replacement of a drive is, and what the operator does next."""
     if not found.is_done:
         return f"{_progress_text(found)}; repeat this with --wait before you take out a drive"
     if found.new == found.old:

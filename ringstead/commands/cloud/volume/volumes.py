@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import uuid
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringstead.commands.cloud.database_parts import note_parts
 from ringstead.commands.cloud.options import disk_size, filled, given, project_option, storage_option
-from ringstead.commands.cloud.printing import short, show_list, state_text
-from ringstead.commands.cloud.resources import Fields, Pairs, show_command
+from ringstead.commands.cloud.printing import ColumnsOf, short, show_list, state_text
+from ringstead.commands.cloud.resources import Pairs, show_command
 from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
 from ringstead.commands.cloud.session import Session, pass_session, task_command
 from ringstead.commands.cloud.stats import volume_stats
@@ -34,6 +34,9 @@ from scheduler.requests.volumes import (
     ShowVolume,
     SnapshotVolume,
 )
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.storage import VolumeJson
 
 
 @click.group(
@@ -79,7 +82,8 @@ def _withdraw(session: Session, volume_id: str, project: str) -> None:
     """Delete a new volume that never got a disk. Its user is told why, and can then use the name again."""
     found = session.send(ShowVolume(volume_id, project))["volume"]
     if found["state"] == "error" and not (found["sr_id"] or found["disk_uuid"]):
-        session.follow(session.send(DeleteVolume(volume_id, project))["task"], quiet=True)
+        deletion = session.send(DeleteVolume(volume_id, project))
+        session.follow(deletion["task"], quiet=True)
 
 
 @volume.command(name="list")
@@ -89,19 +93,20 @@ def _withdraw(session: Session, volume_id: str, project: str) -> None:
 def volume_list(session: Session, **where: Any) -> None:
     """List volumes."""
     volumes = session.send(ListVolumes(**filled(**where)))["volumes"]
+    columns: ColumnsOf[VolumeJson] = {
+        "ID": lambda each: short(each["id"]),
+        "NAME": lambda each: each["name"],
+        "PROJECT": lambda each: each["project"],
+        "STATE": state_text,
+        "SIZE": lambda each: short_size_text(each["size_bytes"]),
+        "ZONE": lambda each: zone_text(each["zone"]),
+        "SERVER": lambda each: f"{each['server']} {each['device']}".strip(),
+        "SNAPSHOTS": lambda each: ", ".join(snapshot["name"] for snapshot in each["snapshots"]),
+        COLUMN: safety_cell,
+    }
     show_list(
         volumes,
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": "name",
-            "PROJECT": "project",
-            "STATE": state_text,
-            "SIZE": lambda each: short_size_text(each["size_bytes"]),
-            "ZONE": lambda each: zone_text(each["zone"]),
-            "SERVER": lambda each: f"{each['server']} {each['device']}".strip(),
-            "SNAPSHOTS": lambda each: ", ".join(snapshot["name"] for snapshot in each["snapshots"]),
-            COLUMN: safety_cell,
-        },
+        columns,
         right=["SIZE"],
         as_json=session.as_json,
         everywhere=lambda: session.send(ListVolumes(**filled(**where | {"project": ""})))["volumes"],
@@ -109,8 +114,8 @@ def volume_list(session: Session, **where: Any) -> None:
     note_parts(session, volumes)
 
 
-@show_command(volume, ShowVolume)
-def volume_show(found: Fields) -> Pairs:
+@show_command(volume, ShowVolume, lambda answer: answer["volume"])
+def volume_show(found: VolumeJson) -> Pairs:
     """Show a volume."""
     return [
         ("id", found["id"]),
@@ -123,7 +128,7 @@ def volume_show(found: Fields) -> Pairs:
         ("zone", zone_text(found["zone"])),
         ("pool", found["pool"]),
         ("SR", found["sr_id"]),
-        *safety_pairs(found),
+        *safety_pairs(found.get("safety")),
         ("server", f"{found['server']} {found['device']}".strip()),
         ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
         ("created", when_text(found["created_s"])),
@@ -188,8 +193,7 @@ def volume_delete(session: Session, **wanted: Any) -> None:
     """Delete a detached volume with its snapshots."""
     answer = session.send(DeleteVolume(**wanted))
     if session.wait:
-        answer = {
-            "volume": {**answer["volume"], "state": "deleted"},
-            "done": session.wait_for(answer["task"]),
-        }
-    session.finish(answer, "volume")
+        task = session.wait_for(answer["task"])
+        session.finish({"volume": {**answer["volume"], "state": "deleted"}, "done": task}, "volume")
+    else:
+        session.finish(answer, "volume")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -33,7 +34,10 @@ POOLS = [{"id": "0123456789", "name": "west", "hosts": 3}, {"id": "9876543210", 
 def test_a_list_is_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
     """A column is a property, or what is made of the thing; numbers are aligned to the right."""
     show_list(
-        POOLS, {"ID": lambda each: each["id"][:3], "NAME": "name", "HOSTS": "hosts"}, right=["HOSTS"], as_json=False
+        POOLS,
+        {"ID": lambda each: each["id"][:3], "NAME": itemgetter("name"), "HOSTS": itemgetter("hosts")},
+        right=["HOSTS"],
+        as_json=False,
     )
     heading, *rows = capsys.readouterr().out.splitlines()
     assert heading.split() == ["ID", "NAME", "HOSTS"]
