@@ -43,7 +43,7 @@ _SUFFIXES: Final = (".data", ".map")
 
 @cache
 def file_name(file: int) -> str:
-    """Return the name of a file. `3.data` and `3.map` belong to layer 3."""
+    """Return the name of the file with that number. `3.data` and `3.map` belong to layer 3."""
     return f"{file // 2}{_SUFFIXES[file % 2]}"
 
 
@@ -62,7 +62,10 @@ def file_number(name: str) -> int | None:
 
 
 class CheckedFiles:
-    """Methods block, and raise OSError. Until `is_on` is set, checksums are neither written nor verified."""
+    """Reads and writes a copy's data and maps together with their checksums.
+
+    Methods block, and raise OSError. Until `is_on` is set, checksums are neither written nor verified.
+    """
 
     def __init__(self, files: Files, geometry: Geometry, unchecked: Container[int]) -> None:
         """`unchecked` has the keys of the unchecked regions, and may change."""
@@ -99,9 +102,12 @@ class CheckedFiles:
         return data[skipped : skipped + length]
 
     def _require_intact(self, file: int, offset: int, length: int, actual: bytes, stored: bytes) -> None:
+        """Raise EBADMSG if a range touches a block that differs from its stored checksum, or a sector marked as lost."""
         pieces = self._pieces(offset, offset + length)
         for (block, start, end), found, kept in zip(pieces, unpacked(actual), unpacked(stored), strict=True):
-            if found == kept or not (kept or self.is_checked(file, block)):
+            if found == kept:
+                continue
+            if kept == 0 and not self.is_checked(file, block):  # it has no checksum yet
                 continue
             lost = lost_mask(found, kept)
             if lost is None or lost & sectors_touched(start, end):
@@ -149,15 +155,23 @@ class CheckedFiles:
     def _with_sums(self, file: int, start: int, end: int) -> Iterator[Span]:
         """Yield ranges that cover all blocks whose checksum is not 0."""
         size = self._size
-        at, last = self.sums_offset(start), self.sums_offset(end + size - 1)
-        while at < last and (extents := self._files.extents(sums_name(file), at, last, 1)):
-            at = extents[0][0] - extents[0][0] % SUM_BYTES
+        at = self.sums_offset(start)
+        last = self.sums_offset(end + size - 1)
+        while at < last:
+            extents = self._files.extents(sums_name(file), at, last, 1)
+            if not extents:
+                return
+            extent_start, _ = extents[0]
+            at = extent_start - extent_start % SUM_BYTES
             length = min(size - at % size, last - at)
             first_block = at // SUM_BYTES * size
             sums = self.stored_sums(file, first_block, length // SUM_BYTES * size)
-            if used := len(sums.rstrip(b"\0")):
-                unused = len(sums) - len(sums.lstrip(b"\0"))
-                yield first_block + unused // SUM_BYTES * size, first_block + -(-used // SUM_BYTES) * size
+            used_end = len(sums.rstrip(b"\0"))
+            if used_end:
+                used_start = len(sums) - len(sums.lstrip(b"\0"))
+                low = used_start // SUM_BYTES
+                high = -(-used_end // SUM_BYTES)
+                yield first_block + low * size, first_block + high * size
             at += length
 
     # -------------------------------------------------------------------------------------------------------- writing
@@ -168,7 +182,7 @@ class CheckedFiles:
         if not self.is_on or not data:
             self._files.write(file_name(file), offset, data)
             return True
-        if not (offset % size or len(data) % size):
+        if offset % size == 0 and len(data) % size == 0:
             self._files.write(file_name(file), offset, data)
             self.set_sums(file, offset, sums_of(data, size))
             return True
@@ -180,7 +194,7 @@ class CheckedFiles:
         return all(are_intact)
 
     def zero(self, file: int, offset: int, length: int) -> bool:
-        """Like `write`, for zeros that take no space."""
+        """Make a range read as zeros that take no space. False if a block that it covers in part has damaged sectors."""
         if not self.is_on:
             self._files.zero(file_name(file), offset, length)
             return True
@@ -231,9 +245,10 @@ class CheckedFiles:
         return not lost
 
     def _examine(self, file: int, block: int) -> tuple[bytearray, int, int | None]:
-        """Return a block, its stored checksum, and its lost sectors, before a change. None: it has no checksum yet.
+        """Read a block before a part of it changes. Return its data, its stored checksum, and the mask of its lost sectors.
 
-        A block that cannot be read is filled with zeros, because a drive cannot write only a part of it.
+        The mask is None if the block has no checksum yet. A block that cannot be read is filled with zeros and marked as
+        lost, because a drive cannot write only a part of it.
         """
         everything = sectors_touched(0, self._size)
         (stored,) = SUM.unpack(self.stored_sums(file, block, self._size))
@@ -253,7 +268,7 @@ class CheckedFiles:
     def lose(self, file: int, offset: int, length: int) -> None:
         """Mark the sectors of a range as lost. Their bytes stay, for whoever wants to salvage them."""
         self.with_losses.add(file)
-        if not (offset % self._size or length % self._size):
+        if offset % self._size == 0 and length % self._size == 0:
             actual = unpacked(self.actual_sums(file, offset, length))
             everything = sectors_touched(0, self._size)
             if NO_DATA not in actual:

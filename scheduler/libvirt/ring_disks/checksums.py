@@ -32,11 +32,13 @@ _MASKS: Final = {pattern: mask for mask, pattern in enumerate(_PATTERNS)}
 
 @cache
 def _of_zeros(block_bytes: int) -> int:
+    """Return the plain XXH3 of a block of zeros."""
     return xxh3_64_intdigest(bytes(block_bytes))
 
 
 @lru_cache(maxsize=64)
 def _repeated(block_bytes: int, count: int) -> int:
+    """Return the hash of a block of zeros `count` times over, as one number. One XOR then changes many blocks' hashes."""
     return int.from_bytes(SUM.pack(_of_zeros(block_bytes)) * count)
 
 
@@ -62,7 +64,7 @@ def unpacked(sums: Buffer) -> tuple[int, ...]:
 
 
 def marked(checksum: int, lost_mask: int) -> int:
-    """Return what to store for a block that has lost those sectors."""
+    """Return the checksum to store for a block that has lost the sectors in the mask."""
     return checksum ^ _PATTERNS[lost_mask]
 
 

@@ -18,6 +18,8 @@ from scheduler.libvirt.ring_disks.verdict import Basis, Rank, View, in_doubt, ju
 
 
 class Purpose(Enum):
+    """Why copies are compared. That decides which are corrected, and whether they may differ without damage."""
+
     ELECTION = auto()
     """Make a target and the source equal. Nothing is written meanwhile, and a crash may have left the copies different."""
     CATCH_UP = auto()
@@ -27,14 +29,14 @@ class Purpose(Enum):
 
 
 def view_of_check(body: bytes, rank: Rank, *, is_intact: bool) -> View:
-    """Decode the reply to CHECK."""
+    """Decode a copy's reply to CHECK into its view of a page."""
     sums = unpacked(body[1:])
     count = len(sums) // 2
     return View(rank, sums[:count], sums[count:], is_checked=bool(body[0]), is_intact=is_intact)
 
 
 def view_of_digests(body: bytes, rank: Rank, block_bytes: int) -> View:
-    """Decode the reply to DIGESTS."""
+    """Decode a copy's reply to DIGESTS into its view of a page, which has no stored checksums."""
     special = {NO_DIGEST: NO_DATA, bytes(xxhash.xxh3_128_digest(bytes(block_bytes))): 0}
     digests = [body[at : at + DIGEST_BYTES] for at in range(0, len(body), DIGEST_BYTES)]
     actual = tuple(special.get(digest, int.from_bytes(digest)) for digest in digests)
@@ -43,7 +45,7 @@ def view_of_digests(body: bytes, rank: Rank, block_bytes: int) -> View:
 
 @dataclass
 class Plan:
-    """Copies go by their place among the views, and blocks by theirs in the page."""
+    """The corrections of one page. Copies go by their place among the views, and blocks by theirs in the page."""
 
     right: dict[int, int] = field(default_factory=dict)
     """By block: the checksum of its right content."""
@@ -74,12 +76,14 @@ def plan_page(views: Sequence[View], changing: Collection[int], purpose: Purpose
             if purpose is Purpose.SCRUB:
                 continue
         plan.right[index] = right
-        plan.unverified_count += basis is not Basis.CONFIRMED
+        if basis is not Basis.CONFIRMED:
+            plan.unverified_count += 1
         _plan_block(plan, views, changing, index, purpose, basis, checksums=checksums)
     return plan
 
 
 def _blocks_to_judge(views: Sequence[View], *, checksums: bool) -> list[int]:
+    """Return the indexes of the blocks that differ between the copies, or that are damaged or unreadable."""
     if checksums:
         return in_doubt(views)
     columns = enumerate(zip(*(view.actual for view in views), strict=True))
@@ -96,6 +100,7 @@ def _plan_block(
     *,
     checksums: bool,
 ) -> None:
+    """Add to the plan what each copy needs for one block: the right data from a copy that has it, or only its checksum."""
     right = plan.right[index]
     holders = [at for at, view in enumerate(views) if view.actual[index] == right]
     holder = next((at for at in holders if views[at].stored[index] == right), holders[0])
@@ -104,11 +109,12 @@ def _plan_block(
         is_kept = at not in changing or (is_current and basis is Basis.CONTESTED)
         if at not in holders and not is_kept:
             plan.copies[holder, at].append(index)
-            plan.bad[at] += is_current or view.is_damaged(index)
+            plan.bad[at] += int(is_current or view.is_damaged(index))
             if is_current and view.is_whole(index) and not view.is_damaged(index):
                 plan.misread.append(index)
         elif at in holders and checksums and view.stored[index] != right:
+            # A copy that is read from must not fail that read for its wrong checksum.
             would_refuse = at == holder and (view.is_checked or view.stored[index] != 0)
             if would_refuse or not is_kept:
                 plan.sums[at].append(index)
-                plan.bad[at] += view.is_damaged(index)
+                plan.bad[at] += int(view.is_damaged(index))

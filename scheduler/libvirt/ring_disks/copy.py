@@ -52,10 +52,10 @@ class StoreContext:
 
 
 class Copy:
-    """Methods raise OSError; the caller then calls `fail`."""
+    """The files, header and stamps of one replica set in one store. Methods raise OSError; the caller then calls `fail`."""
 
     def __init__(self, group: str, files: Files, context: StoreContext) -> None:
-        """Reads the files."""
+        """Load the copy from its files."""
         self.group = group
         self.files = files
         self._context = context
@@ -63,11 +63,13 @@ class Copy:
         self.lock = threading.Lock()
         self.session: object | None = None
         """The connection that has the promise."""
-        self.is_removed = self._is_repairing = False
+        self.is_removed = False
+        self._is_repairing = False
         self.is_replaced = False
         """Whether its files are no longer those that it has read. Its store then loads it anew."""
         self.is_in_election = False
-        self._writer = self._problem = ""
+        self._writer = ""
+        self._problem = ""
         self._recent: set[int] = set()
         """The regions that were changed since `begin_cleaning`."""
         self._stamps = stamps.Stamps(files, context.random)
@@ -81,50 +83,57 @@ class Copy:
         self.layers = CheckedFiles(files, context.geometry, self._stamps.unchecked)
         self.layers.is_on = any(name.endswith(SUMS_SUFFIX) for name in self._sizes)
         self._has_refused = False
+        """Whether it has refused a write for lack of room, and has seen no room since."""
         self._election_bytes = 0
         """What elections have taken of the reserve since it last joined."""
         self._merged_into: set[int] = set()
+        """The data files that are the lower layer of a possible merge."""
         self._follow(self._header.record)
         self.status = Status(context.store, group)
         """Any thread may read this without the lock."""
         self._publish()
 
     def _layer_sizes(self) -> dict[str, int]:
+        """Return the sizes of the layers' data, map and checksum files, by name."""
         return {name: size for name, size in self.files.sizes().items() if file_number(name) is not None}
 
     def _file_numbers(self) -> set[int]:
+        """Return the numbers of the data and map files that exist, or whose checksums do."""
         return {file for file in map(file_number, self.files.sizes()) if file is not None}
 
     def _follow(self, record: Record | None) -> None:
+        """Take from a record whether to keep checksums, which files merges write to, and which have lost sectors."""
         if record is not None:
             self.layers.is_on |= record.checksums
             self._merged_into = {data_file(lower) for _, lower in record.layout.merges()}
             self.layers.with_losses = {loss.file for loss in record.lost}
 
     def _publish(self) -> None:
+        """Bring `status` up to date, and tell the store if it has changed."""
         stored = self._header
         status = Status(
-            self._context.store,
-            self.group,
-            stored.promised,
-            stored.joined,
-            stored.record,
-            stored.is_restored or self.is_replaced,
-            stored.boot == self._context.boot,
-            self._write_count,
-            sum(self._stamps.values.values()) & TAG_MASK,
-            self._writer,
-            self._problem,
-            self.files.used_bytes(),
-            self._is_repairing,
-            self._is_doubtful,
-            self.layers.is_on and not self._stamps.unchecked,
+            store=self._context.store,
+            group=self.group,
+            promised=stored.promised,
+            joined=stored.joined,
+            record=stored.record,
+            is_restored=stored.is_restored or self.is_replaced,
+            is_intact=stored.boot == self._context.boot,
+            write_count=self._write_count,
+            stamp_sum=sum(self._stamps.values.values()) & TAG_MASK,
+            writer=self._writer,
+            problem=self._problem,
+            used_bytes=self.files.used_bytes(),
+            is_repairing=self._is_repairing,
+            is_doubtful=self._is_doubtful,
+            has_checksums=self.layers.is_on and not self._stamps.unchecked,
         )
         if status != self.status:
             self.status = status
             self._context.changed()
 
     def _save(self, stored: Header) -> None:
+        """Make this the copy's header, and store it durably."""
         self._header = stored  # a failed save may still take effect
         header.save(self.files, stored)
 
@@ -145,7 +154,8 @@ class Copy:
         has_shrunk = any(sizes.get(name, -1) < size for name, size in self._sizes.items())
         is_same = identity == self._header.identity
         is_touched = not is_same and loading.has_same_inodes(self._header.identity, identity)
-        if has_shrunk or self._stamps.has_other_head() or (is_touched and not self._is_as_left()):
+        is_rolled_back = has_shrunk or self._stamps.has_other_head()
+        if is_rolled_back or (is_touched and not self._is_as_left()):
             self.is_replaced = True
         if self.is_replaced or not (is_same or is_touched):
             raise OSError(errno.ESTALE, "its files were replaced or truncated")
@@ -168,25 +178,33 @@ class Copy:
             return False
 
     def forget_cache(self) -> None:
-        """Note that writes which were not synced may be gone."""
+        """Durably note that writes which were not synced may be gone, as after a power cut."""
         self._save(replace(self._header, boot=""))
         self._publish()
 
     # --------------------------------------------------------------------------------------------------------- epochs
 
     def promise(self, epoch: int, session: object, host: str, is_repairing: bool) -> bool:
-        """False unless the epoch is higher than any that was promised."""
+        """Durably promise an epoch, and obey only that session from now on.
+
+        Return False unless the epoch is higher than any that was promised, and the copy still exists.
+        """
         if epoch <= self._header.promised or self.is_removed:
             return False
         self.require_same_files()
-        self.session, self._writer, self._is_repairing = session, host, is_repairing
+        self.session = session
+        self._writer = host
+        self._is_repairing = is_repairing
         self.is_in_election = False
         self._save(replace(self._header, promised=epoch))
         self._publish()
         return True
 
     def accept(self, record: Record, *, joins: bool) -> None:
-        """Store a record, and delete the files that it does not need."""
+        """Sync the data, store a record, and delete the files that it does not need.
+
+        With `joins`, the copy also joins the epoch that it has promised.
+        """
         needed = record.layout.files
         self._unsynced &= needed
         self.flush()
@@ -202,15 +220,19 @@ class Copy:
         self._follow(record)
         if joins:
             self._problem = ""
-            self._write_count = self._election_bytes = 0
-            self._is_doubtful = self.is_in_election = False
-        known = self._file_numbers() | {split_key(key)[0] for key in self._stamps.values}
+            self._write_count = 0
+            self._election_bytes = 0
+            self._is_doubtful = False
+            self.is_in_election = False
+        stamped = {split_key(key)[0] for key in self._stamps.values}
+        known = self._file_numbers() | stamped
         for file in sorted(known - needed):
             self._remove(file)
             self._has_refused = False  # after a merge, the refused writes may need no new blocks
         self._publish()
 
     def _remove(self, file: int) -> None:
+        """Delete one data or map file, with its checksums and its stamps."""
         keys = self._stamps.keys_of(file)
         self._stamps.mark_dirty(keys)
         self._invalidate(keys)  # in case the removal fails
@@ -220,25 +242,27 @@ class Copy:
         self._stamps.forget(keys)
 
     def _invalidate(self, keys: Collection[int]) -> None:
-        """Make dirty regions unknown and unchecked, as a crash does."""
+        """Give these dirty regions random stamps and count them as unchecked, as a crash does."""
         self._stamps.randomize(keys)
         self._stamps.unchecked.update(keys)
 
     def release(self, session: object) -> None:
-        """A connection has ended. Raises nothing."""
+        """Forget a session whose connection has ended. Close the files unless another has the promise. Raises nothing."""
         if self.session is session:
-            self.session, self._writer = None, ""
+            self.session = None
+            self._writer = ""
             with suppress(OSError):
                 self._publish()
         if self.session is None:
             self.files.close()
 
     def fail(self, error: OSError) -> str:
-        """End the promise's connection after an error, and return what to tell people. Raises nothing."""
+        """Mark the copy as failed after an error, and stop obeying its writer. Return the reason to show. Raises nothing."""
         is_full = error.errno in NO_SPACE
         self._problem = FULL if is_full else f"its disk fails: {error.strerror or error}"
         self._has_refused |= is_full
-        self.session, self._writer = None, ""
+        self.session = None
+        self._writer = ""
         if not isinstance(error, NoRoom):
             self._lose_unsynced(error)
         self.status = replace(
@@ -254,9 +278,11 @@ class Copy:
         return self._problem
 
     def _lose_unsynced(self, error: OSError) -> None:
+        """Stop believing what was not synced, after an I/O error. Try to store that in the header. Raises nothing."""
         self._header = replace(self._header, boot="")
         self._invalidate(self._stamps.dirty)
-        self.is_replaced |= error.errno in (errno.ESTALE, errno.ENOENT) or self._may_be_restored()
+        if error.errno in (errno.ESTALE, errno.ENOENT) or self._may_be_restored():
+            self.is_replaced = True
         if error.errno in NO_SPACE:
             self._context.room.note_failure()
             self._context.room.drop_ballast()
@@ -272,19 +298,28 @@ class Copy:
     # -------------------------------------------------------------------------------------------------------- changes
 
     def _keys(self, file: int, offset: int, length: int) -> range:
-        size, first = self._geometry.region_bytes, region_key(file, 0)
-        return range(first + offset // size, first + (offset + (length or 1) - 1) // size + 1)
+        """Return the keys of the regions that a range of a file touches. An empty range touches the one at its offset."""
+        size = self._geometry.region_bytes
+        first_key = region_key(file, 0)
+        last_byte = offset + (length or 1) - 1
+        return range(first_key + offset // size, first_key + last_byte // size + 1)
 
     def prepare(self, requests: Sequence[Request]) -> None:
-        """Before a batch: mark all its regions dirty with one sync."""
-        dirty, values = self._stamps.dirty, self._stamps.values
-        clean = {
-            key
-            for kind, file, offset, length, tag, _ in requests
-            if kind in (WRITE, ZERO) or (kind == LOSE and tag)
-            for key in self._keys(file, offset, length)
-            if key not in dirty and (kind != ZERO or values.get(key))
-        }
+        """Durably mark all regions as dirty that a batch will change, with one sync. Call it before applying the batch.
+
+        Raises NoRoom if the file system is too full for that.
+        """
+        dirty = self._stamps.dirty
+        values = self._stamps.values
+        clean: set[int] = set()
+        for kind, file, offset, length, tag, _ in requests:
+            changes_stamps = kind in (WRITE, ZERO) or (kind == LOSE and tag)
+            if not changes_stamps:
+                continue
+            for key in self._keys(file, offset, length):
+                # Zeros change nothing in a region without data.
+                if key not in dirty and (kind != ZERO or values.get(key)):
+                    clean.add(key)
         if not clean:
             return
         try:
@@ -299,7 +334,10 @@ class Copy:
             self._stamps.unchecked.update(clean)
 
     def write(self, file: int, offset: int, data: Buffer, tag: int) -> bool:
-        """Write after `prepare`. False if it has met a damaged block."""
+        """Write data without syncing it, and add `tag` to its regions' stamps. Call `prepare` first. Raises NoRoom.
+
+        Return False if it has covered a part of a damaged block.
+        """
         length = len(data)
         if not self._context.room.take(length + self._geometry.grain_bytes):
             self._require_reserve(file, offset, length)
@@ -310,9 +348,10 @@ class Copy:
             raise self._after_failed_write(error, file, offset, length) from error
 
     def zero(self, file: int, offset: int, length: int, tag: int) -> bool:
-        """Like `write`. Regions without data stay without a stamp, so trimming an empty disk costs nothing.
+        """Make a range read as zeros, and free its space. Otherwise it is like `write`.
 
-        A scrub has the tag 0, and removes what a drive has put into such a region.
+        Regions without data stay without a stamp, so trimming an empty disk costs nothing. A scrub has the tag 0, and
+        removes what a drive has put into such a region.
         """
         keys = [key for key in self._keys(file, offset, length) if self._stamps.values.get(key)]
         if tag and not keys:
@@ -324,14 +363,16 @@ class Copy:
             raise self._after_failed_write(error, file, offset, length) from error
 
     def lose(self, file: int, offset: int, length: int, tag: int) -> None:
-        """After `prepare`: mark sectors as lost.
+        """Mark the sectors of a range as lost, so that reads of them fail. Call `prepare` first.
 
         A scrub has the tag 0, and marks no region dirty. Otherwise a crash would discredit the checksum that shows the loss.
         """
-        self._stamp(file, self._keys(file, offset, length) if tag else (), tag)
+        keys = self._keys(file, offset, length) if tag else ()
+        self._stamp(file, keys, tag)
         self.layers.lose(file, offset, length)
 
     def _stamp(self, file: int, keys: Sequence[int], tag: int) -> None:
+        """Add a change's tag to the stamps of its regions, count it, and note that the file needs a sync."""
         values = self._stamps.values
         for key in keys:
             values[key] = (values[key] + tag) & TAG_MASK
@@ -340,20 +381,27 @@ class Copy:
         self._write_count += 1
 
     def _is_guests_data(self, file: int) -> bool:
-        return file == data_file(file // 2) and file not in self._merged_into and not self.is_in_election
+        """Tell whether a write to this file counts as the guest's. Those of maps, merges and elections don't."""
+        is_data_file = file == data_file(file // 2)
+        return is_data_file and file not in self._merged_into and not self.is_in_election
 
     def _require_reserve(self, file: int, offset: int, length: int) -> None:
         """Raise NoRoom unless a write needs no new blocks, or may take them from the reserve."""
         extents = self.files.extents(file_name(file), offset, offset + length, length)
         new_bytes = length - sum(end - start for start, end in extents)
-        self._election_bytes += new_bytes if self.is_in_election else 0
-        is_over_budget = self.is_in_election and self._election_bytes > _ELECTION_REGIONS * self._geometry.region_bytes
+        is_over_budget = False
+        if self.is_in_election:
+            self._election_bytes += new_bytes
+            is_over_budget = self._election_bytes > _ELECTION_REGIONS * self._geometry.region_bytes
         if new_bytes and (self._is_guests_data(file) or is_over_budget):
             self._context.room.refuse(length + self._geometry.grain_bytes)
             raise NoRoom
 
     def _after_failed_write(self, error: OSError, file: int, offset: int, length: int) -> OSError:
-        """Return the error to raise. If the file system is full, only this write is in doubt."""
+        """Return the error to raise for a failed write.
+
+        If the file system is full, only this write is in doubt. It is undone where that is possible, and NoRoom is returned.
+        """
         if error.errno not in NO_SPACE:
             return error
         self._context.room.note_failure()
@@ -370,52 +418,65 @@ class Copy:
         for file in sorted(self._unsynced):
             self.files.sync(file_name(file))
             # The record lists no loss that a layer above hides, but a merge overwrites it.
-            if file in self.layers.with_losses or (self.layers.is_on and file in self._merged_into):
+            may_hide_losses = self.layers.is_on and file in self._merged_into
+            if file in self.layers.with_losses or may_hide_losses:
                 self.files.sync(sums_name(file))
         self._unsynced.clear()
 
     # ---------------------------------------------------------------------------------------------------- comparisons
 
     def digests(self, file: int, offset: int, length: int) -> bytes:
-        """See `DIGESTS`. Raises nothing."""
+        """Return a digest of each block in a range, and NO_DIGEST for one that cannot be read. Raises nothing."""
         size = self._geometry.block_bytes
         try:
             data = memoryview(self.layers.read(file, offset, length))
         except OSError:
+            if length <= size:
+                return NO_DIGEST
             starts = range(offset, offset + length, size)
-            return b"".join(self.digests(file, start, size) for start in starts) if length > size else NO_DIGEST
+            return b"".join(self.digests(file, start, size) for start in starts)
         return b"".join(xxhash.xxh3_128_digest(data[at : at + size]) for at in range(0, length, size))
 
     def check(self, file: int, offset: int, length: int) -> bytes:
-        """See `CHECK`. Raises nothing."""
+        """Return the reply to CHECK: whether the region is checked, and a range's actual and stored checksums.
+
+        Raises nothing.
+        """
         is_checked = self.layers.is_checked(file, offset)
         actual = self.layers.actual_sums(file, offset, length)
         return bytes([is_checked]) + actual + self.layers.stored_sums(file, offset, length)
 
     def digest_of_sums(self, file: int, offset: int) -> bytes:
-        """See `SUMS`. Raises nothing."""
+        """Return a digest of the stored checksums of the region at an offset; empty if unchecked. Raises nothing."""
         if not self.layers.is_checked(file, offset):
             return b""
-        return bytes(xxhash.xxh3_128_digest(self.layers.stored_sums(file, offset, self._geometry.region_bytes)))
+        sums = self.layers.stored_sums(file, offset, self._geometry.region_bytes)
+        return bytes(xxhash.xxh3_128_digest(sums))
 
     def stamps(self, file: int, offset: int, length: int) -> bytes:
-        """See `STAMPS`."""
-        return self._pairs(self._keys(file, offset, 1) if length else self._stamps.values)
+        """Return the packed keys and stamps of all regions. With a length, only those of the region at the offset."""
+        if length:
+            return self._pairs(self._keys(file, offset, 1))
+        return self._pairs(self._stamps.values)
 
     def unchecked(self) -> bytes:
-        """See `UNCHECKED`."""
+        """Return the packed keys and stamps of the regions whose checksums are missing or may be stale."""
         return self._pairs(self._stamps.unchecked)
 
     def _pairs(self, keys: Collection[int]) -> bytes:
+        """Pack each region's key and stamp as a `PAIR`."""
         return b"".join(PAIR.pack(key, self._stamps.values.get(key, 0)) for key in keys)
 
     def set_sums(self, file: int, offset: int, sums: Buffer) -> None:
-        """See `SET_SUMS`."""
+        """Store the checksums that a repair has sent, from the block at an offset on. The region counts as busy."""
         self._recent.update(self._keys(file, offset, 1))
         self.layers.set_sums(file, offset, sums)
 
     def mark_checked(self, file: int, offset: int) -> None:
-        """See `CHECKED`. A dirty region's slot follows when it is clean."""
+        """Note that each block of the region at an offset has its checksum.
+
+        A clean region is synced, and its slot written now. A dirty region's slot follows when it becomes clean.
+        """
         (key,) = self._keys(file, offset, 1)
         if key not in self._stamps.unchecked:
             return
@@ -435,10 +496,11 @@ class Copy:
 
     @property
     def is_dirty(self) -> bool:
-        """Whether `finish_cleaning` has work. It needs no lock."""
+        """Whether any region is dirty, so that `begin_cleaning` has work. It needs no lock."""
         return bool(self._stamps.dirty)
 
     def _grow(self, key: int) -> None:
+        """Extend a region's data and checksum files to its end with holes, so that a later truncation shows."""
         for name, size_bytes in loading.region_ends(key, self._geometry).items():
             self.files.grow(name, size_bytes)
 
@@ -461,7 +523,7 @@ class Copy:
         return idle, names
 
     def finish_cleaning(self, idle: set[int]) -> None:
-        """Store the stamps of those regions that have not changed since `begin_cleaning`."""
+        """Sync the data and store the stamps of those `idle` regions that have not changed since `begin_cleaning`."""
         idle = (idle & self._stamps.dirty) - self._recent
         for file in sorted({split_key(key)[0] for key in idle}):
             self.files.grow(file_name(file), 0)  # a clean stamp says that its file exists

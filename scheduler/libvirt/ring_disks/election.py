@@ -47,22 +47,29 @@ class Start:
     store: str
     record: Record
     is_forced: bool = False
+    """Whether it goes on without a majority, because an operator has asked for a recovery."""
 
 
 def choose_start(statuses: Collection[Status], founding: Record | None) -> Start | None:
-    """`founding` is the first record of a new set, or has the members that an operator has given a lost one. Pure."""
-    if (source := choose_source(statuses)) is not None and source.record is not None:
+    """Return the copy and the record that an epoch can start from, or None if these copies are too few. Pure.
+
+    `founding` is the first record of a new set, or has the members that an operator has given a lost one.
+    """
+    source = choose_source(statuses)
+    if source is not None and source.record is not None:
         return Start(source.store, source.record)
     stores = sorted(each.store for each in statuses)
     if founding is None or not has_quorum(stores, founding):
         return None
-    if (source := newest(statuses)) is not None and source.record is not None:
-        return Start(source.store, source.record.with_stores(founding.members), is_forced=True)
-    return None if founding.version else Start(stores[0], founding)
+    survivor = newest(statuses)
+    if survivor is not None and survivor.record is not None:
+        return Start(survivor.store, survivor.record.with_stores(founding.members), is_forced=True)
+    is_new_set = founding.version == 0
+    return Start(stores[0], founding) if is_new_set else None
 
 
 def is_full(statuses: Collection[Status], record: Record) -> bool:
-    """Tell whether it is for lack of room that these copies cannot take writes. Pure."""
+    """Tell whether some of these copies lack room, and those with room are no majority. Pure."""
     with_room = [each.store for each in statuses if not each.lacks_room]
     return len(with_room) < len(statuses) and not has_quorum(with_room, record)
 
@@ -78,7 +85,8 @@ def _is_of_last_used_epoch(status: Status, source: Status, statuses: Collection[
     may_lack_layers = status.record.version > source.record.version
     if is_recovered or may_lack_layers:
         return False
-    best = choose_source([each for each in statuses if each.votes and each.joined <= status.joined])
+    not_later = [each for each in statuses if each.votes and each.joined <= status.joined]
+    best = choose_source(not_later)
     return best is not None and best.joined == status.joined
 
 
@@ -88,9 +96,14 @@ def rank(status: Status, source: Status, statuses: Collection[Status]) -> Rank:
         return Rank.BEST
     if status.joined < source.joined and _is_of_last_used_epoch(status, source, statuses):
         return Rank.FLUSHED
-    if status.record is None or status.joined != source.joined or status.is_restored > source.is_restored:
+    if status.record is None or status.joined != source.joined:
         return Rank.OLDER
-    is_as_good = status.is_intact >= source.is_intact if source.votes else status.is_doubtful >= source.is_doubtful
+    if status.is_restored and not source.is_restored:
+        return Rank.OLDER
+    if source.votes:
+        is_as_good = status.is_intact or not source.is_intact
+    else:
+        is_as_good = status.is_doubtful or not source.is_doubtful
     return Rank.BEST if is_as_good else Rank.FLUSHED
 
 
@@ -105,10 +118,12 @@ def source_when_full(statuses: Collection[Status], best: Status) -> Status:
 
 
 class Election:
-    """One attempt. Methods raise LinkFailed."""
+    """One attempt to establish an epoch. Call `gather`, `promise` and `join` in turn. They raise LinkFailed."""
 
     def __init__(self, links: Links, known: Record, founding: Record | None) -> None:
-        self._links, self._known, self._founding = links, known, founding
+        self._links = links
+        self._known = known
+        self._founding = founding
         self._greeted: dict[str, Link] = {}
         self.statuses: dict[str, Status] = {}
         self.epoch = 0
@@ -118,7 +133,11 @@ class Election:
         """The highest epoch among those that did."""
 
     async def gather(self) -> Start:
-        """Greet the members, and those that their records name."""
+        """Greet the members, and those that their records name. Return where the epoch would start.
+
+        Once a majority has answered, the others get GRACE_S. Nothing is promised yet. Raises NoQuorum.
+        """
+        failures = self._links.failures
         tried: set[str] = set()
         asked: set[str] = set()
         changed = Signal()
@@ -128,36 +147,45 @@ class Election:
                 tried.add(store)
                 changed.notify()
                 await trio.sleep(_AGAIN_S)
-            self._greeted[store], self.statuses[store] = found
+            link, status = found
+            self._greeted[store] = link
+            self.statuses[store] = status
             tried.add(store)
-            if (best := newest(self.statuses.values())) is not None and best.record is not None:
-                ask(best.record.stores)
+            best = newest(self.statuses.values())
+            if best is not None and best.record is not None:
+                greet_new(best.record.stores)
             changed.notify()
 
-        def ask(stores: Collection[str]) -> None:
-            for store in sorted({*stores} - asked):
+        def greet_new(stores: Collection[str]) -> None:
+            for store in sorted(set(stores) - asked):
                 asked.add(store)
                 nursery.start_soon(greet, store)
 
         def is_complete() -> bool:
-            preferred = [each for each in self.statuses.values() if not self._links.failures.is_backing_off(each.store)]
-            has_all = all(store in tried or self._links.failures.is_backing_off(store) for store in asked)
-            return has_all and (choose_start(preferred, self._founding) is not None or tried == asked)
+            """Tell whether no store is worth waiting for. One that has failed of late counts only if it is needed."""
+            preferred = [each for each in self.statuses.values() if not failures.is_backing_off(each.store)]
+            has_tried_preferred = all(store in tried or failures.is_backing_off(store) for store in asked)
+            if not has_tried_preferred:
+                return False
+            return choose_start(preferred, self._founding) is not None or tried == asked
 
         async with trio.open_nursery() as nursery:
-            ask(self._known.stores)
+            greet_new(self._known.stores)
             with trio.move_on_after(CONNECT_S_MAX):
                 await changed.until(lambda: choose_start(self.statuses.values(), self._founding))
                 with trio.move_on_after(GRACE_S):
                     await changed.until(is_complete)
             nursery.cancel_scope.cancel()
-        found = self._require_start()
-        self._missed = sorted({*found.record.members} - self._greeted.keys())
-        self._joined = self.statuses[found.store].joined
-        return found
+        start = self._require_start()
+        self._missed = sorted(set(start.record.members) - self._greeted.keys())
+        self._joined = self.statuses[start.store].joined
+        return start
 
     async def end_if_outdated(self) -> None:
-        """End this attempt if a current copy returns. It may be waiting for a slow copy, or repairing an old one."""
+        """Close this election's links if a current copy returns that it has missed, so that the next attempt can use it.
+
+        This one may be waiting for a slow copy, or repairing an old one.
+        """
         while self._missed:
             await trio.sleep(_RETURN_S)
             returned = [store for store in self._missed if await self._has_returned(store)]
@@ -177,39 +205,34 @@ class Election:
         return False
 
     def _require_start(self) -> Start:
-        if (found := choose_start(self.statuses.values(), self._founding)) is None:
+        """Return where the epoch starts, by the copies that have answered. Raises NoQuorum."""
+        start = choose_start(self.statuses.values(), self._founding)
+        if start is None:
             raise NoQuorum("too few of its copies answer")
-        return found
+        return start
 
     async def promise(self, *, is_repairing: bool) -> Start:
-        """Get promises for an epoch above all that were seen."""
-        links, first = self._links, self._require_start()
-        self.epoch = max(each.promised for each in self.statuses.values()) + (
-            _RECOVERY_EPOCHS if first.is_forced else 1
-        )
-        wanted = [each for each in self.statuses.values() if each.store in (*first.record.stores, first.store)]
-        preferred = [each for each in wanted if not links.failures.is_backing_off(each.store)]
-        if (found := choose_start(preferred, self._founding)) is not None and found.is_forced == first.is_forced:
-            joined = self.statuses[first.store].joined
-            links.spare = [
-                each.store for each in wanted if each not in preferred and each.votes and each.joined == joined
-            ]
-            wanted = preferred
-        links.all = links.voting = [self._greeted[store] for store in sorted(each.store for each in wanted)]
-        links.record, links.needed = first.record, {each.store for each in wanted if each not in preferred}
-        for link in self._greeted.values():
-            if link not in links.all:
-                link.fail("it is not needed")
+        """Get a majority's promises for an epoch above all that were seen, and return where it starts.
+
+        Copies that are more than GRACE_S later than the majority are dropped. Raises NoQuorum.
+        """
+        links = self._links
+        expected = self._require_start()
+        highest = max(each.promised for each in self.statuses.values())
+        step = _RECOVERY_EPOCHS if expected.is_forced else 1
+        self.epoch = highest + step
+        self._choose_links(expected)
         self.statuses = {}
 
         async def ask(link: Link) -> None:
             try:
-                self.statuses[link.store] = link.status = unpack(
-                    await link.ask(PROMISE, offset=self.epoch, tag=is_repairing).get(), Status
-                )
+                body = await link.ask(PROMISE, offset=self.epoch, tag=is_repairing).get()
             except LinkFailed:
                 return
-            if nursery.cancel_scope.deadline == math.inf and choose_start(self.statuses.values(), self._founding):
+            link.status = unpack(body, Status)
+            self.statuses[link.store] = link.status
+            has_deadline = nursery.cancel_scope.deadline != math.inf
+            if not has_deadline and choose_start(self.statuses.values(), self._founding):
                 nursery.cancel_scope.relative_deadline = GRACE_S
 
         async with trio.open_nursery() as nursery:
@@ -217,55 +240,96 @@ class Election:
                 nursery.start_soon(ask, link)
         for link in links.alive:
             links.failures.note_promise(link.store, is_late=link.store not in self.statuses)
-        for link in [each for each in links.all if each.store not in self.statuses]:
+        late = [link for link in links.all if link.store not in self.statuses]
+        for link in late:
             link.fail("it has not promised in time")
             links.drop(link)
-        if (found := self._require_start()).is_forced and not first.is_forced:
+        start = self._require_start()
+        if start.is_forced and not expected.is_forced:
             raise NoQuorum("too few of its copies have promised")
-        return found
+        return start
+
+    def _choose_links(self, start: Start) -> None:
+        """Decide which of the greeted copies are asked for a promise, and close the links to the others.
+
+        Copies that have failed of late are left out if the rest is enough.
+        """
+        links = self._links
+        stores = (*start.record.stores, start.store)
+        wanted = [each for each in self.statuses.values() if each.store in stores]
+        preferred = [each for each in wanted if not links.failures.is_backing_off(each.store)]
+        preferred_start = choose_start(preferred, self._founding)
+        if preferred_start is not None and preferred_start.is_forced == start.is_forced:
+            joined = self.statuses[start.store].joined
+            left_out = [each for each in wanted if each not in preferred]
+            links.spare = [each.store for each in left_out if each.votes and each.joined == joined]
+            wanted = preferred
+        wanted_stores = sorted(each.store for each in wanted)
+        links.all = [self._greeted[store] for store in wanted_stores]
+        links.voting = links.all
+        links.record = start.record
+        links.needed = {each.store for each in wanted if each not in preferred}
+        for link in self._greeted.values():
+            if link not in links.all:
+                link.fail("it is not needed")
 
     async def join(self, start: Start, record: Record, repair: Repair) -> list[Link]:
-        """Establish the epoch with that record, and return the current copies."""
-        links, source = self._links, self.statuses[start.store]
-        if is_full(self.statuses.values(), record):
-            source = source_when_full(self.statuses.values(), source)
-        by_rank = sorted(links.all, key=lambda link: link.store != source.store)
-        ranks = {link: rank(link.status, source, self.statuses.values()) for link in by_rank}
+        """Make a majority equal to the source, and have it join the epoch with that record. Return those copies."""
+        links = self._links
+        statuses = self.statuses.values()
+        source = self.statuses[start.store]
+        if is_full(statuses, record):
+            source = source_when_full(statuses, source)
+        source_first = sorted(links.all, key=lambda link: link.store != source.store)
+        ranks = {link: rank(link.status, source, statuses) for link in source_first}
         if record.checksums:
             for link in links.all:
                 link.ask(KEEP_SUMS)
         current = await self._equalize(Participants(Purpose.ELECTION, ranks, record.members), record, repair)
-        for answer in [link.ask(JOIN, body=pack(record)) for link in current]:
+
+        answers = [link.ask(JOIN, body=pack(record)) for link in current]
+        for answer in answers:
             await answer.get()
-        links.voting, links.record = current, record
-        links.spare, links.needed = [], set()
+        links.voting = current
+        links.record = record
+        links.spare = []
+        links.needed = set()
         self._missed = []
+
         for link in links.alive:
-            if link not in current and (link.status.lacks_room or link.status.problem == FULL):
+            lacks_room = link.status.lacks_room or link.status.problem == FULL
+            if link not in current and lacks_room:
                 with suppress(LinkFailed):
                     await repair.free_dead_files(link, record.layout.files)
         return current
 
     async def _equalize(self, party: Participants, record: Record, repair: Repair) -> list[Link]:
-        """Repair copies until a majority is equal to the source, and return those. A repair may correct the source too."""
+        """Repair copies until a majority is equal to the source, and return those. Raises NoQuorum.
+
+        The cheapest repair comes first. It may correct the source too, so all are compared again after each.
+        """
         wanted = [link for link in self._links.all if link.store in record.stores]
         slow = self._links.failures.slow
+        regions: dict[Link, list[int]] = {}
+
+        def cost(link: Link) -> tuple[bool, bool, bool, int]:
+            is_older = party.ranks[link] is Rank.OLDER
+            return link.store not in record.members, is_older, link.status.lacks_room, len(regions[link])
+
         for _ in range(2 * len(wanted)):
-            work = {link: await differing_regions(party.source, link, record.layout.files) for link in wanted}
-            equal = [link for link in wanted if not work[link]]
-            for current in ([link for link in equal if link.store not in slow], equal):
+            for link in wanted:
+                regions[link] = await differing_regions(party.source, link, record.layout.files)
+            equal = [link for link in wanted if not regions[link]]
+            equal_and_fast = [link for link in equal if link.store not in slow]
+            for current in (equal_and_fast, equal):
                 if has_quorum([link.store for link in current], record):
                     return current
-            if len(equal) == len(wanted):
+            different = [link for link in wanted if regions[link]]
+            if not different:
                 break
-
-            def cost(link: Link) -> tuple[bool, bool, bool, int]:
-                is_older = party.ranks[link] is Rank.OLDER
-                return link.store not in record.members, is_older, link.status.lacks_room, len(work[link])  # noqa: B023
-
-            target = min((link for link in wanted if work[link]), key=cost)
+            target = min(different, key=cost)
             for link in (party.source, target):
                 link.ask(PING, tag=FOR_AN_ELECTION)
-            for key in work[target]:
+            for key in regions[target]:
                 await repair.repair_region(replace(party, target=target), key)
         raise NoQuorum("too few of its copies have promised")

@@ -20,18 +20,23 @@ _MAP_FACTOR: Final = 8 * SECTOR_BYTES
 
 def on_the_disk(file: int, start: int, end: int) -> Span:
     """Return the range of the disk that a range of a layer's file stands for."""
-    factor = 1 if file == data_file(file // 2) else _MAP_FACTOR
+    factor = _disk_bytes_per_byte(file)
     return start * factor, end * factor
 
 
 def in_the_file(loss: Loss) -> Span:
     """Return the range of its file in which a loss lies."""
-    factor = on_the_disk(loss.file, 0, 1)[1]
+    factor = _disk_bytes_per_byte(loss.file)
     return loss.start // factor, -(-loss.end // factor)
 
 
+def _disk_bytes_per_byte(file: int) -> int:
+    """Return how many bytes of the disk one byte of a data or map file stands for."""
+    return 1 if file == data_file(file // 2) else _MAP_FACTOR
+
+
 class Findings:
-    """It outlasts elections."""
+    """The damaged, lost and misread blocks that a writer knows of. It outlasts elections."""
 
     def __init__(self, geometry: Geometry) -> None:
         self._page_bytes = geometry.page_bytes
@@ -63,14 +68,15 @@ class Findings:
         for span in spans:
             union.add(*span)
         found = list(union)
-        self.has_new_losses |= found != self.lost.get((file, page), [])
+        if found != self.lost.get((file, page), []):
+            self.has_new_losses = True
         if found:
             self.lost[file, page] = found
         else:
             self.lost.pop((file, page), None)
 
     def by_page(self, losses: Iterable[Loss]) -> dict[tuple[int, int], list[Span]]:
-        """Return a record's losses in the form of `lost`."""
+        """Split a record's losses into pages. Return the ranges within each file, by the file and the page's offset."""
         size = self._page_bytes
         pages: defaultdict[tuple[int, int], Spans] = defaultdict(Spans)
         for loss in losses:
@@ -83,7 +89,9 @@ class Findings:
         """Return the record's counts of bad and of unverified blocks with these added, and begin again at 0."""
         kept = {*record.stores} - self.renewed
         counts = {each.store: each for each in record.bad_blocks if each.store in kept}
-        for store, count in (+self.bad).items():
+        for store, count in self.bad.items():
+            if not count:
+                continue
             before = counts.get(store, BadBlocks(store, 0, now_s))
             counts[store] = replace(before, count=before.count + count, found_s=now_s)
         unverified_count = record.unverified_count + self.unverified_count

@@ -32,7 +32,7 @@ _BODY_BYTES_MAX: Final = 16 << 20
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """See `Status` for the fields that it shares."""
+    """What a copy stores about itself. See `Status` for the fields that they share."""
 
     identity: str = ""
     """`Files.identity` when it was written."""
@@ -45,26 +45,29 @@ class Header:
 
 
 def save(files: Files, header: Header) -> None:
-    """Blocks the thread. Raises OSError."""
+    """Write and sync both header files, one after the other. Blocks. Raises OSError."""
     body = pack(header)
     has_checksums = header.record is not None and header.record.checksums
     version = FORMAT_WITH_CHECKSUMS if has_checksums else FORMAT
     data = _START.pack(_MAGIC, version, len(body), xxhash.xxh3_64_intdigest(body)) + body
-    for name in NAMES if _is_whole(files, NAMES[1]) else reversed(NAMES):
+    names = NAMES if _is_whole(files, NAMES[1]) else reversed(NAMES)
+    for name in names:
         files.write(name, 0, data.ljust(_RESERVED_BYTES, b"\0"))
         files.sync(name)
 
 
 def _is_whole(files: Files, name: str) -> bool:
+    """Tell whether a header file can be read, and matches its checksum."""
     try:
         _, _, length, _ = _START.unpack(files.read(name, 0, _START.size))
-        return _verified(files.read(name, 0, _START.size + min(length, _BODY_BYTES_MAX))) is not None
+        data = files.read(name, 0, _START.size + min(length, _BODY_BYTES_MAX))
+        return _verified(data) is not None
     except OSError:
         return False
 
 
 def load(files: Files) -> Header | None:
-    """None if both files are missing or damaged. Blocks. Raises OSError.
+    """Return a copy's header, or None if both files are missing or damaged. Blocks. Raises OSError.
 
     The files differ only after a crash in `save`. They are made equal first, or a second crash could undo what this returns.
     """
@@ -72,16 +75,19 @@ def load(files: Files) -> Header | None:
     found: list[bytes | None] = []
     errors = []
     for name in NAMES:
+        size_bytes = max(sizes.get(name, 0), _START.size)
         try:
-            found.append(_verified(files.read(name, 0, max(sizes.get(name, 0), _START.size))))
+            found.append(_verified(files.read(name, 0, size_bytes)))
         except OSError as error:
             found.append(None)
             errors.append(error)
-    if (data := found[0] or found[1]) is None:
+    data = found[0] or found[1]
+    if data is None:
         if errors:
             raise errors[0]
         return None
-    if (version := _START.unpack_from(data)[1]) not in (FORMAT, FORMAT_WITH_CHECKSUMS):
+    _, version, _, _ = _START.unpack_from(data)
+    if version not in (FORMAT, FORMAT_WITH_CHECKSUMS):
         raise OSError(errno.EINVAL, f"a copy is in format {version}, which needs a later version of Ringstead")
     if found[0] != found[1]:
         good, other = NAMES if found[0] else reversed(NAMES)
@@ -94,6 +100,8 @@ def load(files: Files) -> Header | None:
 
 
 def _verified(data: bytes) -> bytes | None:
+    """Return a header file's bytes without their padding, or None if the magic or the checksum is wrong."""
     magic, _, length, checksum = _START.unpack_from(data)
-    is_whole = magic == _MAGIC and xxhash.xxh3_64_intdigest(data[_START.size : _START.size + length]) == checksum
-    return data[: _START.size + length] if is_whole else None
+    end = _START.size + length
+    is_whole = magic == _MAGIC and xxhash.xxh3_64_intdigest(data[_START.size : end]) == checksum
+    return data[:end] if is_whole else None

@@ -22,16 +22,19 @@ SNAPSHOTS_MAX: Final = 100
 
 
 def data_file(layer: int) -> int:
-    """The number of the file with a layer's sectors."""
+    """Return the number of the file with a layer's sectors."""
     return 2 * layer
 
 
 def map_file(layer: int) -> int:
+    """Return the number of the file with a layer's map, which has one bit for each sector that the layer holds."""
     return 2 * layer + 1
 
 
 @dataclass(frozen=True, slots=True)
 class LayoutEntry:
+    """A disk or snapshot, its top layer, and the tracking of changed blocks for its backups."""
+
     disk: Disk
     layer: int
     tracking: Tracking | None = None
@@ -39,7 +42,7 @@ class LayoutEntry:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """At most one entry is not a snapshot."""
+    """The disks and layers of one replica set. At most one entry is not a snapshot."""
 
     entries: tuple[LayoutEntry, ...] = ()
     layers: tuple[tuple[int, int], ...] = ()
@@ -52,8 +55,10 @@ class Layout:
 
     @property
     def files(self) -> frozenset[int]:
-        maps = (map_file(layer) for layer, parent in self.layers if parent)
-        return frozenset((*(data_file(layer) for layer, _ in self.layers), *maps))
+        """The numbers of all layers' data and map files."""
+        data = [data_file(layer) for layer, _ in self.layers]
+        maps = [map_file(layer) for layer, parent in self.layers if parent]
+        return frozenset(data + maps)
 
     @property
     def holder(self) -> str:
@@ -64,20 +69,23 @@ class Layout:
         return next((entry for entry in self.entries if entry.disk.disk_id == disk_id), None)
 
     def get(self, disk_id: str) -> LayoutEntry:
-        """Raises Gone."""
-        if (entry := self.find(disk_id)) is None:
+        """Return the entry of a disk or snapshot. Raises Gone."""
+        entry = self.find(disk_id)
+        if entry is None:
             raise Gone(f"storage ring has no disk {disk_id}")
         return entry
 
     def as_seen(self, seen: Disk) -> LayoutEntry:
-        """Raises Gone, and TryAgain if the record is another one by now."""
-        if (entry := self.get(seen.disk_id)).disk != seen:
+        """Return a disk's entry if the disk is still as the caller has seen it. Raises TryAgain if not, and Gone."""
+        entry = self.get(seen.disk_id)
+        if entry.disk != seen:
             raise TryAgain(f"another host has just changed disk {seen.name}")
         return entry
 
     def chain(self, layer: int) -> tuple[int, ...]:
-        """A layer and those below it."""
-        parents, chain = dict(self.layers), [layer]
+        """Return a layer and those below it, down to its root."""
+        parents = dict(self.layers)
+        chain = [layer]
         while parents[chain[-1]]:
             chain.append(parents[chain[-1]])
         return tuple(chain)
@@ -87,31 +95,43 @@ class Layout:
         return all(parent != layer for _, parent in self.layers)
 
     def merges(self) -> list[tuple[int, int]]:
-        """The upper and lower layer of each possible merge. The lowest comes first, so that data moves once."""
-        named, parents = {entry.layer for entry in self.entries}, [parent for _, parent in self.layers]
-        return [(up, low) for up, low in self.layers if low and low not in named and parents.count(low) == 1]
+        """Return the upper and lower layer of each possible merge. The lowest comes first, so that data moves once."""
+        named = {entry.layer for entry in self.entries}
+        parents = [parent for _, parent in self.layers]
+
+        def may_take_its_child(layer: int) -> bool:
+            return layer != 0 and layer not in named and parents.count(layer) == 1
+
+        return [(upper, lower) for upper, lower in self.layers if may_take_its_child(lower)]
 
     def with_entry(self, entry: LayoutEntry) -> Layout:
-        others = (each for each in self.entries if each.disk.disk_id != entry.disk.disk_id)
-        return replace(self, entries=(*others, replace(entry, disk=replace(entry.disk, copies=(), replication=None))))
+        """Return the layout with this entry in place of any with the same disk id. The disk's copies are not stored."""
+        others = [each for each in self.entries if each.disk.disk_id != entry.disk.disk_id]
+        disk = replace(entry.disk, copies=(), replication=None)
+        return replace(self, entries=(*others, replace(entry, disk=disk)))
 
     def without(self, disk_id: str) -> Layout:
-        """Its layer stays until `pruned`."""
+        """Return the layout without a disk or snapshot. Its layer stays until `pruned`."""
         return replace(self, entries=tuple(each for each in self.entries if each.disk.disk_id != disk_id))
 
     def with_top(self, disk: Disk, parent: int, tracking: Tracking | None = None) -> Layout:
-        """The disk is a new, empty layer above `parent`."""
+        """Return the layout in which the disk is a new, empty layer above `parent`. With `parent` 0 it is a root."""
         return self._with_layer(parent).with_entry(LayoutEntry(disk, self.last_layer + 1, tracking))
 
     def with_spare(self) -> Layout:
-        """A new, empty spare takes the place of any other."""
+        """Return the layout with a new, empty `spare` layer in place of any other."""
         return replace(self._with_layer(0), spare=self.last_layer + 1)
 
     def _with_layer(self, parent: int) -> Layout:
-        return replace(self, layers=(*self.layers, (self.last_layer + 1, parent)), last_layer=self.last_layer + 1)
+        """Return the layout with a new layer above `parent`, which gets the next number."""
+        layer = self.last_layer + 1
+        return replace(self, layers=(*self.layers, (layer, parent)), last_layer=layer)
 
     def with_snapshot(self, entry: LayoutEntry, snapshot: Disk) -> Layout:
-        """The disk's top layer becomes the snapshot. Its tracking must cover all writes so far. Raises Refused."""
+        """Return the layout in which the disk's top layer is the snapshot, and the disk a new layer above it.
+
+        The disk's tracking must cover all writes so far. Raises Refused if the disk has too many snapshots.
+        """
         if len(self.entries) > SNAPSHOTS_MAX:
             raise Refused(f"disk {entry.disk.name} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some")
         frozen = LayoutEntry(replace(snapshot, size_bytes=entry.disk.size_bytes), entry.layer, entry.tracking)
@@ -119,7 +139,7 @@ class Layout:
         return self.with_entry(frozen).with_top(entry.disk, entry.layer, tracking)
 
     def with_written(self, blocks: list[int] | None) -> Layout:
-        """Add blocks to the disk's tracking. None: unknown blocks were written."""
+        """Return the layout with these blocks added to the disk's tracking. None means that unknown blocks were written."""
 
         def updated(entry: LayoutEntry) -> LayoutEntry:
             if entry.tracking is None or entry.disk.snapshot_of:
@@ -130,12 +150,14 @@ class Layout:
         return replace(self, entries=tuple(map(updated, self.entries)))
 
     def merged(self, upper: int, lower: int) -> Layout:
-        """The lower layer has all that the upper one had, and takes its place."""
+        """Return the layout after a merge: the lower layer has all that the upper one had, and takes its place."""
         entries = (replace(entry, layer=lower) if entry.layer == upper else entry for entry in self.entries)
         layers = ((layer, lower if parent == upper else parent) for layer, parent in self.layers if layer != upper)
         return replace(self, entries=tuple(entries), layers=tuple(layers))
 
     def pruned(self) -> Layout:
-        """The layout without the layers that nothing reads."""
-        needed = {self.spare, *(layer for entry in self.entries for layer in self.chain(entry.layer))}
-        return replace(self, layers=tuple(each for each in self.layers if each[0] in needed))
+        """Return the layout without the layers that nothing reads. The spare stays."""
+        needed = {self.spare}
+        for entry in self.entries:
+            needed.update(self.chain(entry.layer))
+        return replace(self, layers=tuple((layer, parent) for layer, parent in self.layers if layer in needed))

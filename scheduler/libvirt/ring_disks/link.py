@@ -1,4 +1,8 @@
-"""A writer's connection to one copy."""
+"""A writer's connection to one copy.
+
+A copy answers requests in their order. So a link keeps a queue with one waiter for each request, and each reply goes to the
+oldest. A link that has failed stays failed; the next election makes new ones.
+"""
 
 from __future__ import annotations
 
@@ -20,15 +24,15 @@ class Pipe(Protocol):
     """A connection whose sending never waits. Callers limit what they have in flight."""
 
     def send(self, data: Buffer) -> None:
-        """The data must not change afterwards. On a broken pipe it is dropped."""
+        """Queue data for sending. It must not change afterwards. On a broken pipe it is dropped."""
         ...
 
     async def receive(self, start: Buffer, size_bytes: int) -> Buffer:
-        """`start` and what arrives next: at least that many bytes in all. Raises OSError at the end."""
+        """Return `start` followed by what arrives next: at least `size_bytes` in all. Raises OSError at the end."""
         ...
 
     def close(self) -> None:
-        """What has not been sent is dropped, and `receive` raises."""
+        """Close the connection. What has not been sent is dropped, and `receive` raises."""
         ...
 
 
@@ -43,12 +47,12 @@ class Signal:
         self._lot = trio.lowlevel.ParkingLot()
 
     def notify(self) -> None:
-        """Cheap if nobody waits."""
+        """Wake all tasks that wait in `until`. It is cheap if nobody waits."""
         if self._lot:
             self._lot.unpark_all()
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Returns at once if the condition holds."""
+        """Wait until `condition` is true, testing it after each `notify`. It returns at once if that holds already."""
         while not condition():
             await self._lot.park()
 
@@ -57,35 +61,45 @@ class Answer:
     """The reply to a request that has been sent."""
 
     def __init__(self, link: Link) -> None:
-        self._link, self._arrived = link, trio.Event()
-        self._outcome, self._body = FAILED, b""
+        self._link = link
+        self._arrived = trio.Event()
+        self._outcome = FAILED
+        self._body = b""
         self.arrived_s = 0.0
 
     def __call__(self, outcome: int, body: Buffer) -> None:
-        self._outcome, self._body = outcome, bytes(body)
+        """Take the reply, and wake the task that waits for it."""
+        self._outcome = outcome
+        self._body = bytes(body)
         self.arrived_s = trio.current_time()
         self._arrived.set()
 
     async def readable(self) -> bytes | None:
-        """None if the copy could not read its disk. Raises LinkFailed."""
+        """Wait for the reply, and return its body, or None if the copy could not read its disk. Raises LinkFailed."""
         await self._arrived.wait()
         if self._outcome >= REFUSED:
             raise LinkFailed(self._link.failure)
         return self._body if self._outcome == OK else None
 
     async def get(self) -> bytes:
-        """Raises LinkFailed."""
-        if (body := await self.readable()) is None:
+        """Wait for the reply, and return its body. Raises LinkFailed. A copy that cannot read its disk fails its link."""
+        body = await self.readable()
+        if body is None:
             self._link.fail("it cannot read its disk")
             raise LinkFailed(self._link.failure)
         return body
 
 
 class Link:
-    """`on_replies` is called after each batch of replies, and after the link has failed."""
+    """Sends requests to one copy, and passes its replies on.
+
+    `on_replies` is called after each batch of replies, and after the link has failed.
+    """
 
     def __init__(self, store: str, pipe: Pipe, on_replies: Callable[[Link], None]) -> None:
-        self.store, self._pipe, self._on_replies = store, pipe, on_replies
+        self.store = store
+        self._pipe = pipe
+        self._on_replies = on_replies
         self.waiting: deque[Waiter] = deque()
         self.acknowledged = 0
         """The position in the stream up to which the copy has applied it."""
@@ -101,7 +115,7 @@ class Link:
         """The position of the last flush that was sent to a learner."""
 
     def send(self, head: bytes, body: Buffer, waiter: Waiter) -> None:
-        """The link must not have failed."""
+        """Send a packed request, and queue the `waiter` for its reply. The link must not have failed."""
         self.waiting.append(waiter)
         self._pipe.send(head)
         if body:
@@ -110,7 +124,7 @@ class Link:
     def ask(
         self, kind: int, file: int = 0, offset: int = 0, length: int = 0, tag: int = 0, body: Buffer = b""
     ) -> Answer:
-        """Send a request now, behind all earlier ones."""
+        """Send a request now, behind all earlier ones, and return its future reply. On a failed link that fails too."""
         answer = Answer(self)
         if self.failure:
             answer(FAILED, b"")
@@ -119,15 +133,17 @@ class Link:
         return answer
 
     def fail(self, reason: str) -> None:
-        """Close it, and tell all who wait."""
-        if not self.failure:
-            self.failure = reason
-            self._pipe.close()
-            waiting, self.waiting = self.waiting, deque()
-            self._on_replies(self)
-            for waiter in waiting:
-                if callable(waiter):
-                    waiter(FAILED, b"")
+        """Close the link for that reason, and fail all requests that wait. Later calls do nothing."""
+        if self.failure:
+            return
+        self.failure = reason
+        self._pipe.close()
+        waiting = self.waiting
+        self.waiting = deque()
+        self._on_replies(self)
+        for waiter in waiting:
+            if callable(waiter):
+                waiter(FAILED, b"")
 
     async def run(self) -> None:
         """Pass replies on, until the link fails or this is cancelled."""
@@ -135,7 +151,8 @@ class Link:
         needed = REPLY.size
         try:
             while not self.failure:
-                rest, needed = self._dispatch(memoryview(await self._pipe.receive(rest, needed)))
+                received = await self._pipe.receive(rest, needed)
+                rest, needed = self._dispatch(memoryview(received))
                 self.batch_count += 1
                 self._on_replies(self)
         except OSError as error:
@@ -144,19 +161,26 @@ class Link:
             self.fail("the connection was closed")
 
     def _dispatch(self, buffer: memoryview) -> tuple[Buffer, int]:
-        at, size = 0, len(buffer)
+        """Pass each whole reply in a buffer to its waiter. Return the rest, and the bytes that the next reply needs."""
+        at = 0
+        size = len(buffer)
         while size - at >= REPLY.size and not self.failure:
             outcome, length = REPLY.unpack_from(buffer, at)
-            if (end := at + REPLY.size + length) > size:
+            body_at = at + REPLY.size
+            end = body_at + length
+            if end > size:
                 return buffer[at:], end - at
             if outcome >= REFUSED:
                 self.is_refused = outcome == REFUSED
-                self.fail(bytes(buffer[at + REPLY.size : end]).decode(errors="replace") or "another writer has it")
-            elif callable(waiter := self.waiting.popleft()):
-                waiter(outcome, buffer[at + REPLY.size : end])
+                reason = bytes(buffer[body_at:end]).decode(errors="replace")
+                self.fail(reason or "another writer has it")
             else:
-                self.acknowledged = waiter or self.acknowledged
-                if length:
-                    self.damaged.append(DAMAGE.unpack_from(buffer, at + REPLY.size))
+                waiter = self.waiting.popleft()
+                if callable(waiter):
+                    waiter(outcome, buffer[body_at:end])
+                else:
+                    self.acknowledged = waiter or self.acknowledged
+                    if length:
+                        self.damaged.append(DAMAGE.unpack_from(buffer, body_at))
             at = end
         return bytes(buffer[at:]), REPLY.size

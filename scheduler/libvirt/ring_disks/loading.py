@@ -19,6 +19,8 @@ from scheduler.libvirt.ring_disks.messages import region_key, split_key
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
+    """A copy's header, as corrected by what loading has found out about its files."""
+
     header: Header
     is_doubtful: bool
     """See `Status.is_doubtful`."""
@@ -37,25 +39,31 @@ def has_same_inodes(identity: str, other: str) -> bool:
 
 
 def mark_restored(files: Files) -> None:
-    """Durably note that the files are not those that joined. Raises OSError."""
-    if (stored := header.load(files)) is not None and stored.identity:
+    """Durably note that the files are not those that joined, so that the copy has no vote. Raises OSError."""
+    stored = header.load(files)
+    if stored is not None and stored.identity:
         header.save(files, replace(stored, identity=""))
 
 
 def load(files: Files, table: stamps.Stamps, geometry: Geometry) -> Loaded:
-    """Read the header, and fill the table of stamps. Blocks. Raises OSError."""
+    """Read a copy's header, and fill its table of stamps. Blocks. Raises OSError.
+
+    If the files were replaced or truncated, the header says that they were restored. A table that cannot be trusted is
+    rebuilt with random stamps.
+    """
     stored = header.load(files) or Header()
     identity = files.identity()
     sizes = files.sizes()
     has_table = table.load(sizes.get(stamps.NAME, 0))
     clean = table.values.keys() - table.dirty if has_table else set()
     checked = clean - table.unchecked
-    short = {name for key in checked for name, end in region_ends(key, geometry).items() if sizes.get(name, 0) < end}
-    is_whole = not short and all(file_name(split_key(key)[0]) in sizes for key in clean)
+    is_truncated = any(_is_truncated(key, sizes, geometry) for key in checked)
+    has_all_files = all(file_name(split_key(key)[0]) in sizes for key in clean)
+    is_whole = has_all_files and not is_truncated
     if not is_whole:
         mark_restored(files)
     is_trusted = is_whole and stored.identity == identity
-    if not (is_trusted and has_table) or _has_data_without_stamp(files, table, sizes, geometry):
+    if not is_trusted or not has_table or _has_data_without_stamp(files, table, sizes, geometry):
         checked = {key for key in checked if _has_sums(key, sizes, geometry)}
         for key in sorted(checked):
             for name, size_bytes in region_ends(key, geometry).items():
@@ -67,11 +75,17 @@ def load(files: Files, table: stamps.Stamps, geometry: Geometry) -> Loaded:
     return Loaded(replace(stored, identity=identity, is_restored=True, boot=""), is_doubtful)
 
 
+def _is_truncated(key: int, sizes: dict[str, int], geometry: Geometry) -> bool:
+    """Tell whether one of a checked region's two files ends before the region does."""
+    return any(sizes.get(name, 0) < end for name, end in region_ends(key, geometry).items())
+
+
 def _has_data_without_stamp(files: Files, table: stamps.Stamps, sizes: dict[str, int], geometry: Geometry) -> bool:
     """Tell whether the table has lost slots. Missing ones look like free ones, and their regions like empty ones."""
     region_bytes = geometry.region_bytes
     for name, size_bytes in sizes.items():
-        if (file := file_number(name)) is None or name.endswith(SUMS_SUFFIX):
+        file = file_number(name)
+        if file is None or name.endswith(SUMS_SUFFIX):
             continue
         region = 0
         while region * region_bytes < size_bytes:
@@ -88,6 +102,7 @@ def _has_data_without_stamp(files: Files, table: stamps.Stamps, sizes: dict[str,
 
 
 def _has_sums(key: int, sizes: dict[str, int], geometry: Geometry) -> bool:
+    """Tell whether the file of checksums is long enough to cover a whole region."""
     name = sums_name(split_key(key)[0])
     return sizes.get(name, 0) >= region_ends(key, geometry)[name]
 
@@ -96,7 +111,8 @@ def _regions(sizes: dict[str, int], geometry: Geometry) -> set[int]:
     """Return the keys of all regions that the files reach into."""
     keys: set[int] = set()
     for name, size_bytes in sizes.items():
-        if (file := file_number(name)) is None:
+        file = file_number(name)
+        if file is None:
             continue
         covered_bytes = size_bytes // SUM_BYTES * geometry.grain_bytes if name.endswith(SUMS_SUFFIX) else size_bytes
         count = -(-covered_bytes // geometry.region_bytes)

@@ -83,8 +83,10 @@ class Hello:
 
 
 def region_key(file: int, region: int) -> int:
+    """Return one number that names a region of a file."""
     return file << 32 | region
 
 
 def split_key(key: int) -> tuple[int, int]:
+    """Return the file and the region that a `region_key` names."""
     return divmod(key, 1 << 32)

@@ -18,7 +18,7 @@ _REST_S_MAX: Final = 1.0
 
 @asynccontextmanager
 async def unthrottled(size_bytes: int) -> AsyncIterator[None]:
-    """The `Turn` of a repair that a guest waits for."""
+    """Let a step run at once. It is the `Turn` of a repair that a guest waits for."""
     yield
 
 
@@ -26,21 +26,33 @@ class Pace:
     """One host's background work: one step at a time, within the operator's rate, and behind the guests."""
 
     def __init__(self, guest_requests: Callable[[], int]) -> None:
-        """`guest_requests` changes with each request of a guest."""
+        """`guest_requests` returns a count that changes with each request of a guest."""
         self.bytes_per_s = 0
-        self._guest_requests, self._lock = guest_requests, trio.Lock()
-        self._seen, self._next_s = 0, 0.0
+        """The operator's rate, or 0 for no limit."""
+        self._guest_requests = guest_requests
+        self._lock = trio.Lock()
+        self._last_request_count = 0
+        self._next_s = 0.0
+        """When the next step may begin."""
 
     @asynccontextmanager
     async def turn(self, size_bytes: int) -> AsyncIterator[None]:
-        """A `Turn`. The lock is not held during the step, so a disk that waits for its copies holds up no other."""
+        """Wait until a step of background work on that many bytes may run. If guests were busy, delay the next step too.
+
+        The lock is not held during the step, so a disk that waits for its copies holds up no other.
+        """
         async with self._lock:
             while trio.current_time() < self._next_s:  # noqa: ASYNC110 - a step that ends meanwhile moves it
                 await trio.sleep_until(self._next_s)
             began_s = trio.current_time()
-            self._next_s = began_s + (size_bytes / self.bytes_per_s if self.bytes_per_s else 0.0)
+            budget_s = size_bytes / self.bytes_per_s if self.bytes_per_s else 0.0
+            self._next_s = began_s + budget_s
         yield
-        now_s, seen, self._seen = trio.current_time(), self._seen, self._guest_requests()
-        if seen != self._seen:
+        now_s = trio.current_time()
+        request_count = self._guest_requests()
+        were_guests_busy = request_count != self._last_request_count
+        self._last_request_count = request_count
+        if were_guests_busy:
             rest_s = min((now_s - began_s) * REST_FACTOR, _REST_S_MAX)
-            self._next_s = max(self._next_s, min(max(self._next_s, now_s) + rest_s, now_s + _REST_S_MAX))
+            rested_s = min(max(self._next_s, now_s) + rest_s, now_s + _REST_S_MAX)
+            self._next_s = max(self._next_s, rested_s)

@@ -20,13 +20,20 @@ def is_majority(stores: Collection[str], members: Collection[str]) -> bool:
 
 
 def has_quorum(stores: Collection[str], record: Record) -> bool:
-    """During a replacement, a majority both of the old and of the new members. The two that stay are enough."""
-    leaving = (record.incoming, record.outgoing) if len(record.members) > COPIES else ("",)
-    return all(is_majority(stores, [each for each in record.members if each != left]) for left in leaving)
+    """Tell whether these stores are a majority of the record's members.
+
+    While a replacement has four members, they must be a majority both of the old and of the new three. The two that stay
+    are enough.
+    """
+    if len(record.members) <= COPIES:
+        return is_majority(stores, record.members)
+    old = [member for member in record.members if member != record.incoming]
+    new = [member for member in record.members if member != record.outgoing]
+    return is_majority(stores, old) and is_majority(stores, new)
 
 
 def newest(statuses: Iterable[Status]) -> Status | None:
-    """The best of these copies, which need not be good enough. None if all are empty."""
+    """Return the copy with the latest epoch and record, which need not be good enough. None if none has a record."""
 
     def rank(status: Status) -> tuple[int, int, bool, bool, bool, int]:
         assert status.record is not None
@@ -43,20 +50,27 @@ def newest(statuses: Iterable[Status]) -> Status | None:
 
 
 def choose_source(statuses: Collection[Status]) -> Status | None:
-    """A copy with every flushed write and the newest record. None if these copies are too few to tell.
+    """Return a copy with every flushed write and the newest record. None if these copies are too few to tell.
 
     Restored copies count only if all members answer: then nobody has anything better.
     """
     voters = {each.store: each for each in statuses if each.votes}
-    best = newest(voters.values())
-    if best is not None and best.record is not None and has_quorum(voters, best.record):
-        return best
-    best, filled = newest(statuses), {each.store for each in statuses if each.record is not None}
-    return best if best is not None and best.record is not None and filled.issuperset(best.record.members) else None
+    best_voter = newest(voters.values())
+    if best_voter is not None and best_voter.record is not None and has_quorum(voters, best_voter.record):
+        return best_voter
+    best = newest(statuses)
+    if best is None or best.record is None:
+        return None
+    with_record = {each.store for each in statuses if each.record is not None}
+    return best if with_record.issuperset(best.record.members) else None
 
 
 def next_members(record: Record, current: Collection[str]) -> Record:
-    """The next step of a replacement, if these current copies allow one."""
+    """Return the record after the next step of a replacement, or unchanged if these current copies allow none.
+
+    The first step adds the incoming store as a fourth member. The second drops the outgoing one, or the incoming one if
+    that is no longer current.
+    """
     if len(record.members) > COPIES:
         leaving = record.outgoing if record.incoming in current else record.incoming
         changed = record.with_stores(tuple(member for member in record.members if member != leaving))
@@ -68,9 +82,10 @@ def next_members(record: Record, current: Collection[str]) -> Record:
 
 
 def may_remove(copy: Status, answers: Mapping[str, Status]) -> bool:
-    """Whether a store may delete its copy, provided that this has promised nothing since. `answers` are by store.
+    """Tell whether a store may delete its copy, because the set is deleted or has gone on without it.
 
-    A later writer that wants the store again needs its promise first.
+    `answers` are by store. The result holds only if the copy has promised nothing since, for a later writer that wants the
+    store again needs its promise first.
     """
     own = copy.record
     if own is not None and own.is_deleted:

@@ -16,7 +16,7 @@ FULL: Final = "its file system is full"
 
 @dataclass(frozen=True, slots=True)
 class WriteLock:
-    """The right of one writer to change data. `token` is random."""
+    """The right of one writer to change data. It has no timeout. `token` is random, and tells a host's writers apart."""
 
     host: str
     token: int
@@ -45,7 +45,10 @@ class BadBlocks:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """Stores are named by the uuid of their directory."""
+    """What the copies of a set agree on: its members, layout, write lock and damage.
+
+    Stores are named by the uuid of their directory.
+    """
 
     members: tuple[str, ...]
     version: int = 0
@@ -79,22 +82,24 @@ class Record:
 
     @property
     def stores(self) -> tuple[str, ...]:
-        """All that are to have a copy."""
-        return self.members if self.incoming in ("", *self.members) else (*self.members, self.incoming)
+        """All stores that are to have a copy: the members, and the incoming one."""
+        if not self.incoming or self.incoming in self.members:
+            return self.members
+        return (*self.members, self.incoming)
 
     def with_stores(self, members: tuple[str, ...], incoming: str = "", outgoing: str = "") -> Record:
-        """The stores that leave are noted as former ones."""
+        """Return the record with these members and this replacement. The stores that leave are noted as former ones."""
         former = tuple(sorted({*self.former, *self.stores} - {*members, incoming}))
         return replace(self, members=members, incoming=incoming, outgoing=outgoing, former=former)
 
     def deleted(self) -> Record:
-        """The tombstone of this record."""
+        """Return the tombstone of this record: it says that the set is deleted, and has no layers."""
         return replace(self, layout=Layout(), tenure=None, is_deleted=True, damage="", lost=(), bad_blocks=())
 
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """One copy. A store that has none answers with the defaults."""
+    """What one copy says of itself. A store that has no copy answers with the defaults."""
 
     store: str
     group: str

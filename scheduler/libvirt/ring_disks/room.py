@@ -36,10 +36,13 @@ class NoRoom(OSError):
 
 
 class Room:
-    """Methods block. Any thread may call them; a race only makes the estimate a little wrong."""
+    """The free space of one store.
+
+    Methods block. Any thread may call them; a race only makes the estimate a little wrong.
+    """
 
     def __init__(self, folder: Folder, geometry: Geometry, changed: Callable[[], None]) -> None:
-        """`changed` is called when `is_full` has."""
+        """Begin with a store that is not full. `changed` is called whenever `is_full` changes."""
         self._folder = folder
         self._page_bytes = geometry.page_bytes
         self._changed = changed
@@ -65,12 +68,13 @@ class Room:
         return room_bytes
 
     def _set_full(self, is_full: bool) -> None:
+        """Set `is_full`, and tell the store if that has changed."""
         if is_full != self.is_full:
             self.is_full = is_full
             self._changed()
 
     def take(self, size_bytes: int) -> bool:
-        """Count a write. False if it does not fit beside the reserve. Raises OSError."""
+        """Book room for a write. Return False if it does not fit beside the reserve. Raises OSError."""
         if size_bytes > self._credit_bytes and size_bytes > self.measure():
             return False
         self._credit_bytes -= size_bytes

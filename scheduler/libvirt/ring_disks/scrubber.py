@@ -41,17 +41,20 @@ class ScrubbedWriter(Protocol):
     stream: Stream
     changed: Signal
 
-    async def change(self, change: Callable[[Record], Record]) -> Record: ...
+    async def change(self, change: Callable[[Record], Record]) -> Record:
+        """See `Writer.change`."""
 
 
 @dataclass
 class _Scrub:
+    """How far a scrub is: the regions that are done, and how many of their blocks stay in doubt."""
+
     done: set[int] = field(default_factory=set)
     doubtful_count: int = 0
 
 
 class Scrubber:
-    """It outlasts elections. Coroutines raise LinkFailed and Superseded."""
+    """Finds and heals damage in one writer's copies. It outlasts elections. Coroutines raise LinkFailed and Superseded."""
 
     def __init__(self, writer: ScrubbedWriter, geometry: Geometry, now_s: Callable[[], float]) -> None:
         self._writer = writer
@@ -88,10 +91,12 @@ class Scrubber:
 
     @property
     def _must_recheck(self) -> bool:
+        """Whether there are losses, and the data or the layout has changed since they were last compared."""
         return bool(self.findings.lost) and self._seen != (self._stream.position, self._writer.record.layout)
 
     @property
     def _must_list(self) -> bool:
+        """Whether the record's list of losses is out of date, and may be made again by now."""
         return self.findings.has_new_losses and trio.current_time() >= self._list_s
 
     def scrub(self) -> None:
@@ -100,7 +105,7 @@ class Scrubber:
         self._writer.changed.notify()
 
     async def run(self, repair: Repair, party: Participants) -> None:
-        """Work for one epoch, until cancelled."""
+        """Add missing checksums, and then heal, scrub and recheck losses as needed. Runs for one epoch, until cancelled."""
         self._is_active = True
         try:
             await self._recheck_losses(repair, party)
@@ -110,42 +115,51 @@ class Scrubber:
                 await self._heal(repair, party)
                 if self._scrub is not None:
                     await self._finish_scrub(self._scrub, repair, party)
-                if self._must_recheck and (began_s := trio.current_time()) >= recheck_s:
+                began_s = trio.current_time()
+                if self._must_recheck and began_s >= recheck_s:
                     await self._recheck_losses(repair, party)
-                    recheck_s = trio.current_time() + max(AGAIN_S, _REST_FACTOR * (trio.current_time() - began_s))
+                    took_s = trio.current_time() - began_s
+                    recheck_s = trio.current_time() + max(AGAIN_S, _REST_FACTOR * took_s)
                 await self._wait_for_work()
         finally:
-            self._is_active = self.is_all_checked = False
+            self._is_active = False
+            self.is_all_checked = False
 
     async def _wait_for_work(self) -> None:
+        """Wait for a scrub, damage or new findings. While there are losses or unreported findings, wait at most AGAIN_S."""
         self._is_active = False
         findings = self.findings
+        had_counts = findings.has_counts
+
+        def has_work() -> bool:
+            has_new_counts = findings.has_counts and not had_counts
+            return self.is_scrubbing or bool(self._stream.damaged) or self._must_list or has_new_counts
+
         with trio.CancelScope() as waiting:
             if findings.lost or findings.has_counts or findings.has_new_losses:
                 waiting.relative_deadline = AGAIN_S
-            had_counts = findings.has_counts
-            await self._writer.changed.until(
-                lambda: self._scrub or self._stream.damaged or self._must_list or findings.has_counts > had_counts
-            )
+            await self._writer.changed.until(has_work)
         self._is_active = True
 
     async def _heal(self, repair: Repair, party: Participants) -> None:
         """Correct the pages in which requests have met damage, and report what was found."""
         size = self._geometry.page_bytes
+
+        def with_damage(record: Record) -> Record:
+            return replace(record, damage="a block cannot be read from any copy")
+
         while self._stream.damaged:
-            damaged, self._stream.damaged = self._stream.damaged, []
-            pages = {
-                (file, at)
-                for file, start, length in damaged
-                for at in range(start - start % size, start + length, size)
-            }
+            damaged = self._stream.damaged
+            self._stream.damaged = []
+            pages: set[tuple[int, int]] = set()
+            for file, start, length in damaged:
+                pages.update((file, page) for page in range(start - start % size, start + length, size))
             for file, page in sorted(pages):
                 if file not in self._writer.record.layout.files:
                     continue
-                if (await repair.scrub_page(party, file, page)).doubtful_count and not repair.checksums:
-                    await self._writer.change(
-                        lambda record: replace(record, damage="a block cannot be read from any copy")
-                    )
+                outcome = await repair.scrub_page(party, file, page)
+                if outcome.doubtful_count and not repair.checksums:
+                    await self._writer.change(with_damage)
             await self.report()
         await self.report()
 
@@ -156,7 +170,9 @@ class Scrubber:
         return outcome
 
     async def _finish_scrub(self, scrub: _Scrub, repair: Repair, party: Participants) -> None:
-        for key in sorted(await self._region_keys(party, STAMPS) - scrub.done):
+        """Scrub the regions that are not done yet. Then store the findings and the scrub's time in the record."""
+        keys = await self._region_keys(party, STAMPS)
+        for key in sorted(keys - scrub.done):
             scrub.doubtful_count += await self._scrub_region(repair, party, key)
             scrub.done.add(key)
         await self.report(at_once=True)
@@ -171,21 +187,26 @@ class Scrubber:
         if not repair.checksums:
             return
         keys = await self._region_keys(party, UNCHECKED)
-        current = {link.store for link in party.tiers()[0]}
+        current = {link.store for link in party.tiers().first}
         while keys and current.issuperset(party.members):
             for key in sorted(keys):
                 await self._scrub_region(repair, party, key)
-            if keys := await self._region_keys(party, UNCHECKED):
+            keys = await self._region_keys(party, UNCHECKED)
+            if keys:
                 await trio.sleep(AGAIN_S)
         self.is_all_checked = not keys
 
     async def _region_keys(self, party: Participants, kind: int) -> set[int]:
-        answers = [link.ask(kind) for link in party.tiers()[0]]
-        bodies = [await answer.get() for answer in answers]
+        """Return the keys of the layout's regions that any current copy names in its reply to STAMPS or UNCHECKED."""
+        answers = [link.ask(kind) for link in party.tiers().first]
+        keys: set[int] = set()
+        for answer in answers:
+            keys.update([key for key, _ in PAIR.iter_unpack(await answer.get())])
         files = self._writer.record.layout.files
-        return {key for body in bodies for key, _ in PAIR.iter_unpack(body) if split_key(key)[0] in files}
+        return {key for key in keys if split_key(key)[0] in files}
 
     async def _scrub_region(self, repair: Repair, party: Participants, key: int) -> int:
+        """Heal what requests have met, and then scrub one region if its file still exists. Return its blocks in doubt."""
         await self._heal(repair, party)
         if split_key(key)[0] not in self._writer.record.layout.files:
             return 0
@@ -194,7 +215,7 @@ class Scrubber:
     # --------------------------------------------------------------------------------------------------------- losses
 
     def _read_losses(self) -> None:
-        """Take over what earlier writers have listed."""
+        """Take over into `findings` the losses that earlier writers have listed in the record. Later calls do nothing."""
         if self._has_read_losses:
             return
         self._has_read_losses = True
@@ -220,17 +241,24 @@ class Scrubber:
         findings = self.findings
         async with self._reporting:
             await self._store_report()
-            is_due = findings.has_counts and (at_once or trio.current_time() >= self._counted_s + AGAIN_S)
-            if is_due or self._must_list or (at_once and findings.has_new_losses):
+            may_count = at_once or trio.current_time() >= self._counted_s + AGAIN_S
+            are_counts_due = findings.has_counts and may_count
+            are_losses_due = self._must_list or (at_once and findings.has_new_losses)
+            if are_counts_due or are_losses_due:
                 self._report = await self._new_report(lists=at_once or self._must_list)
                 await self._store_report()
 
     async def _store_report(self) -> None:
+        """Store the pending report in the record, if there is one. After a failure it stays pending."""
         if self._report is not None:
             await self._writer.change(self._report)
             self._report = None
 
     async def _new_report(self, *, lists: bool) -> Callable[[Record], Record]:
+        """Take the counts out of `findings`, and return the change of the record that stores them.
+
+        With `lists`, the change also has a new list of the losses.
+        """
         findings = self.findings
         losses = await self._list_losses() if lists else self._writer.record.lost
         if findings.has_counts:
@@ -253,6 +281,10 @@ class Scrubber:
         return reported
 
     async def _list_losses(self) -> tuple[Loss, ...]:
+        """Return the list of losses for the record, and note when it may be made again.
+
+        If the list that was taken over was full and has now changed, a scrub begins, to find what it has left out.
+        """
         began_s = trio.current_time()
         self._read_losses()
         self.findings.has_new_losses = False
@@ -261,7 +293,8 @@ class Scrubber:
         except BaseException:
             self.findings.has_new_losses = True
             raise
-        self._list_s = trio.current_time() + _REST_FACTOR * (trio.current_time() - began_s)
+        took_s = trio.current_time() - began_s
+        self._list_s = trio.current_time() + _REST_FACTOR * took_s
         if not self._knows_all_losses and losses != self._writer.record.lost:
             self._knows_all_losses = True
             self.scrub()
@@ -272,11 +305,13 @@ class Scrubber:
 
         The disk's own come first, so that those of snapshots, which cannot be rewritten, never hide them.
         """
-        layout, lost = self._writer.record.layout, self.findings.lost
+        layout = self._writer.record.layout
+        lost = self.findings.lost
         files = layout.files
         chains = {entry.disk.uuid: layout.chain(entry.layer) for entry in layout.entries}
-        for key in [key for key in lost if key[0] not in files]:
-            del lost[key]
+        for file, page in list(lost):
+            if file not in files:
+                del lost[file, page]
         live = {entry.disk.uuid for entry in layout.entries if not entry.disk.snapshot_of}
         own: list[Loss] = []
         others: list[Loss] = []
@@ -284,8 +319,10 @@ class Scrubber:
             await trio.lowlevel.checkpoint()
             readers = await self._readers(chains, file, page, spans)
             found = [Loss(file, *span, tuple(disks)) for span, disks in readers.items()]
-            own = coalesced([*own, *(loss for loss in found if live.intersection(loss.disks))])
-            others = coalesced([*others, *(loss for loss in found if live.isdisjoint(loss.disks))])[:LOSSES_MAX]
+            of_disk = [loss for loss in found if live.intersection(loss.disks)]
+            of_snapshots = [loss for loss in found if live.isdisjoint(loss.disks)]
+            own = coalesced(own + of_disk)
+            others = coalesced(others + of_snapshots)[:LOSSES_MAX]
             if len(own) > LOSSES_MAX:
                 break
         return (*own, *others)[:LOSSES_MAX]
@@ -302,7 +339,7 @@ class Scrubber:
                 continue
             if file == data_file(layer):
                 hidden = await self._hidden(chain, layer, page, maps)
-                read = [gap for span in spans for gap in hidden.gaps(*span)]
+                read = hidden.gaps_in(spans)
             else:
                 read = [on_the_disk(file, *span) for span in spans]
             for span in read:
@@ -318,8 +355,13 @@ class Scrubber:
                 continue
             if each not in maps:
                 maps[each] = await self._map_page(each, page)
-            if (bits := maps[each]) is not None:
-                hidden |= everything ^ bits if each == layer else bits
+            bits = maps[each]
+            if bits is None:
+                continue
+            if each == layer:  # what it does not hold is read from below
+                hidden |= everything ^ bits
+            else:
+                hidden |= bits
         found = Spans()
         for low, high in bit_runs(hidden):
             found.add(page + low * SECTOR_BYTES, page + high * SECTOR_BYTES)

@@ -40,67 +40,81 @@ _LOCK_S_MAX = 10.0
 
 
 def parse(buffer: memoryview) -> tuple[list[Request], int, int]:
-    """The whole requests in a buffer, the bytes that they take, and the bytes that the next one needs."""
+    """Return the whole requests in a buffer, the bytes that they take, and the bytes that the next one needs."""
     requests: list[Request] = []
-    at, size = 0, len(buffer)
+    at = 0
+    size = len(buffer)
     while size - at >= REQUEST.size:
         kind, file, offset, length, tag = REQUEST.unpack_from(buffer, at)
-        end = at + REQUEST.size + (length if kind in WITH_BODY else 0)
+        body_at = at + REQUEST.size
+        end = body_at + length if kind in WITH_BODY else body_at
         if end > size:
             return requests, at, end - at
-        requests.append((kind, file, offset, length, tag, buffer[at + REQUEST.size : end]))
+        requests.append((kind, file, offset, length, tag, buffer[body_at:end]))
         at = end
     return requests, at, REQUEST.size
 
 
 class Session:
-    """`find` returns one of this host's stores, and `send` sends replies."""
+    """Answers the requests of one writer's connection. `find` returns a store of this host; `send` sends replies."""
 
     def __init__(self, find: Callable[[str], LocalStore | None], send: Callable[[bytes], None]) -> None:
-        self._find, self._send = find, send
+        self._find = find
+        self._send = send
         self._hello = Hello("", "", "")
         self._copy: Copy | None = None
         self._replies: list[Buffer] = []
 
     def handle(self, requests: list[Request]) -> bool:
-        """Answer a batch. False if the connection must end."""
+        """Apply a batch of requests in order, and send their replies. Return False if the connection must end."""
         start = 0
         for index, request in enumerate(requests):
             # Earlier replies must not wait for a sync. Only data requests share a `prepare`.
             if request[0] in (messages.HELLO, messages.PROMISE, messages.RECORD, JOIN, FLUSH):
-                if not (self._answer(requests[start:index]) and self._answer([request])):
+                if not self._answer(requests[start:index]):
+                    return False
+                if not self._answer([request]):
                     return False
                 start = index + 1
         return self._answer(requests[start:])
 
     def close(self) -> None:
+        """Give up the copy after the connection has ended, so that it no longer shows this writer."""
         if self._copy is not None:
             with self._copy.lock:
                 self._copy.release(self)
 
     def _answer(self, requests: list[Request]) -> bool:
+        """Answer one control request or a run of data requests with one send. Return False if the connection must end."""
         if not requests:
             return True
         kind, _, epoch, _, tag, body = requests[0]
         if kind == messages.HELLO:
             self._hello = unpack(bytes(body), Hello)
-        goes_on = (
-            self._greet(kind, epoch, bool(tag))
-            if kind in (messages.HELLO, messages.PROMISE)
-            else self._apply_all(requests)
-        )
-        replies, self._replies = self._replies, []
+        if kind in (messages.HELLO, messages.PROMISE):
+            goes_on = self._greet(kind, epoch, bool(tag))
+        else:
+            goes_on = self._apply_all(requests)
+        replies = self._replies
+        self._replies = []
         self._send(b"".join(replies))
         return goes_on
 
     def _reply(self, outcome: int, body: bytes = b"") -> bool:
+        """Queue a reply. Return False if its outcome ends the connection."""
         self._replies += REPLY.pack(outcome, len(body)), body
         return outcome < messages.REFUSED
 
     def _greet(self, kind: int, epoch: int, is_repairing: bool) -> bool:
+        """Answer HELLO or PROMISE with the copy's status. Return False if the connection must end.
+
+        A promise creates the copy if it is missing, and binds it to this connection.
+        """
         store = self._find(self._hello.store)
-        if store is None or store.problem:
-            return self._reply(FAILED, (store.problem if store else "its host has no such directory").encode())
+        if store is None:
+            return self._reply(FAILED, b"its host has no such directory")
+        if store.problem:
+            return self._reply(FAILED, store.problem.encode())
         record = store.status(self._hello.group).record
         if record is not None and record.checksums and not self._hello.knows_checksums:
             return self._reply(FAILED, b"the disk has checksums, which need a later version of Ringstead")
@@ -123,7 +137,12 @@ class Session:
             copy.lock.release()
 
     def _apply_all(self, requests: list[Request]) -> bool:
-        if (copy := self._copy) is None:
+        """Apply requests to the copy under its lock, and queue their replies.
+
+        Return False if this connection does not have the promise, or if the copy has failed.
+        """
+        copy = self._copy
+        if copy is None:
             return self._reply(messages.REFUSED)
         with copy.lock:
             if copy.session is not self:
@@ -140,6 +159,7 @@ class Session:
         return True
 
     def _apply(self, copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:
+        """Apply one request to the copy, and queue its reply. Raises OSError if the copy must fail."""
         if kind in (WRITE, ZERO):
             is_intact = copy.write(file, offset, body, tag) if kind == WRITE else copy.zero(file, offset, length, tag)
             if is_intact:
@@ -159,6 +179,7 @@ class Session:
 
 
 def _change(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:
+    """Apply a request whose reply has no body, such as a flush or a new record. Writes are applied elsewhere."""
     if kind == FLUSH:
         copy.flush()
     elif kind in (messages.RECORD, JOIN):
@@ -178,10 +199,12 @@ def _change(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int
 
 
 def _query(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int) -> bytes:
+    """Return the body of the reply to a request that only reads, such as READ, EXTENTS or STAMPS."""
     if kind == READ:
         return copy.layers.read(file, offset, length)
     if kind == messages.EXTENTS:
-        return b"".join(PAIR.pack(*each) for each in copy.layers.extents(file, offset, offset + length, tag))
+        extents = copy.layers.extents(file, offset, offset + length, tag)
+        return b"".join(PAIR.pack(start, end) for start, end in extents)
     if kind == messages.DIGESTS:
         return copy.digests(file, offset, length)
     if kind == messages.CHECK:

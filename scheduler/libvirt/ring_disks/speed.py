@@ -42,9 +42,9 @@ def straggler(took_s: Mapping[str, float]) -> str | None:
     """Return the store whose flush was slow beside those of at least two others."""
     if len(took_s) < 3:
         return None
-    *_, second, last = sorted(took_s, key=took_s.__getitem__)
-    is_slow = took_s[last] > max(SLOW_S_MIN, SLOW_FACTOR * took_s[second])
-    return last if is_slow else None
+    *_, second_slowest, slowest = sorted(took_s, key=took_s.__getitem__)
+    is_slow = took_s[slowest] > max(SLOW_S_MIN, SLOW_FACTOR * took_s[second_slowest])
+    return slowest if is_slow else None
 
 
 class SlowFlushes:

@@ -38,28 +38,32 @@ A checked region is clean, and its checksums are durable too.
 
 
 def _slot(kind: int, key: int, stamp: int = 0) -> bytes:
+    """Pack one slot of the table, with its checksum."""
     fields = _FIELDS.pack(kind, key, stamp)
     return fields + bytes(xxhash.xxh3_64_digest(fields))
 
 
 class Stamps:
-    """Methods block, and may raise OSError."""
+    """The table in memory, and its file. Methods block, and may raise OSError."""
 
     def __init__(self, files: Files, random: Random) -> None:
-        self._files, self._random = files, random
+        self._files = files
+        self._random = random
         self.values: dict[int, int] = {}
         """By `region_key`. A region without a stamp, or with 0, has no data."""
         self.dirty: set[int] = set()
         self.unchecked: set[int] = set()
         """The regions that lack checksums, or may have stale ones."""
         self.head = (0, 0)
+        """An epoch, and how many writes the copy had applied in it."""
         self._slots: dict[int, int] = {}
+        """By `region_key`: the index of its slot."""
         self._free: list[int] = []
         self._table = bytearray()
         """The file, as it was read and written."""
 
     def load(self, size_bytes: int) -> bool:
-        """False if the table is missing or damaged."""
+        """Read the table from its file, and give dirty regions random stamps. Return False if it is missing or damaged."""
         self._files.sync(NAME)  # a process may have died between marking a region and syncing that
         try:
             table = self._files.read(NAME, 0, size_bytes)
@@ -71,14 +75,16 @@ class Stamps:
             return False
         for index, slot in enumerate(slots):
             kind, key, stamp = _FIELDS.unpack_from(slot)
+            is_duplicate = index > 0 and key in self._slots
             if slot == _FREE:
                 self._free.append(index)
-            elif slot != _slot(kind, key, stamp) or (index and key in self._slots):
+            elif slot != _slot(kind, key, stamp) or is_duplicate:
                 return False
             elif kind == _HEAD:
                 self.head = key, stamp
             else:
-                self._slots[key], self.values[key] = index, stamp
+                self._slots[key] = index
+                self.values[key] = stamp
                 if kind == _DIRTY:
                     self.dirty.add(key)
                 if kind != _CHECKED:
@@ -87,7 +93,10 @@ class Stamps:
         return True
 
     def rebuild(self, keys: Collection[int], checked: Collection[int]) -> None:
-        """Begin a table in which these regions are unknown. They must cover all data. All but `checked` are dirty."""
+        """Replace the table by one in which these regions have random stamps. They must cover all data.
+
+        All but `checked` are dirty. The head is written last, so a crash leaves a table that does not count.
+        """
         self._files.zero(NAME, 0, _BLOCK_BYTES)
         self._files.sync(NAME)
         self._files.zero(NAME, 0, self._files.sizes()[NAME] + _BLOCK_BYTES)
@@ -113,25 +122,26 @@ class Stamps:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
-            whole = self._table.ljust(end + -end % _BLOCK_BYTES, b"\0")
+            block_start = start - start % _BLOCK_BYTES
+            block_end = end + -end % _BLOCK_BYTES
+            whole = self._table.ljust(block_end, b"\0")
             whole[start:end] = slots
-            first = start - start % _BLOCK_BYTES
-            self._files.write(NAME, first, whole[first : end + -end % _BLOCK_BYTES])
+            self._files.write(NAME, block_start, whole[block_start:block_end])
         self._table += bytes(max(0, end - len(self._table)))
         self._table[start:end] = slots
 
     def randomize(self, keys: Iterable[int] | None = None) -> None:
-        """Give random stamps to these regions, or to all dirty ones."""
+        """Give random stamps to these regions, or to all dirty ones, so that they differ from every other copy's."""
         for key in sorted(self.dirty if keys is None else keys):
             self.values[key] = self._random.getrandbits(64) | 1
 
     def set_head(self, epoch: int, write_count: int) -> None:
-        """It is not synced."""
+        """Write the table's first slot, with the copy's epoch and its count of writes. It is not synced."""
         self._write(0, _slot(_HEAD, epoch, write_count))
         self.head = epoch, write_count
 
     def mark_dirty(self, keys: Collection[int]) -> None:
-        """Before these regions change."""
+        """Durably mark the regions' stamps as unknown. Call it before writing to them."""
         for key in keys:
             if key not in self._slots:
                 self._slots[key] = self._free.pop() if self._free else len(self._slots) + 1
@@ -147,9 +157,11 @@ class Stamps:
             self._write(self._slots[key], self._slot_of(key))
 
     def _slot_of(self, key: int) -> bytes:
+        """Return a region's slot as it is to be stored now: dirty, clean or checked."""
         if key in self.dirty:
             return _slot(_DIRTY, key)
-        return _slot(_CLEAN if key in self.unchecked else _CHECKED, key, self.values.get(key, 0))
+        kind = _CLEAN if key in self.unchecked else _CHECKED
+        return _slot(kind, key, self.values.get(key, 0))
 
     def has_other_head(self) -> bool:
         """Tell whether the table on the disk is a valid one from another time, as after a restore."""
@@ -157,7 +169,8 @@ class Stamps:
             slot = self._files.read(NAME, 0, _SLOT_BYTES)
         except OSError:
             return False
-        return slot == _slot(*_FIELDS.unpack_from(slot)) and slot != _slot(_HEAD, *self.head)
+        is_valid = slot == _slot(*_FIELDS.unpack_from(slot))
+        return is_valid and slot != _slot(_HEAD, *self.head)
 
     def matches_disk(self) -> bool:
         """Tell whether the table on the disk is as this one has left it."""
@@ -168,7 +181,7 @@ class Stamps:
         self._write(0, bytes(self._table))
 
     def keys_of(self, file: int) -> list[int]:
-        """Its regions that have a slot."""
+        """Return the keys of a file's regions that have a slot."""
         return [key for key in self._slots if split_key(key)[0] == file]
 
     def forget(self, keys: Collection[int]) -> None:

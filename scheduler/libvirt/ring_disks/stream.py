@@ -59,6 +59,8 @@ class Lost(Refused):
 
 @dataclass
 class _TimedFlush:
+    """The one flush whose duration is being measured on each current copy."""
+
     position: int
     cell_count: int
     sent_s: float
@@ -67,7 +69,7 @@ class _TimedFlush:
 
 
 def ignore(result: object) -> None:
-    """A callback for those who need none."""
+    """Do nothing. It is the callback for callers that need none."""
 
 
 class Stream:
@@ -101,7 +103,9 @@ class Stream:
         self._log: deque[tuple[int, int, int, int, int, Buffer]] = deque()
         """Position, kind, file, offset, length and data."""
         self._pending: deque[tuple[int, Done]] = deque()
+        """The position and callback of each change and flush that is not acknowledged yet."""
         self._parked: list[Callable[[], None]] = []
+        """Reads that wait for an election."""
         self._flush_sent = 0
         self.flushed = 0
         """The position up to which all changes are durable."""
@@ -112,6 +116,7 @@ class Stream:
         """The file and number of each cell that was written since the last flush was sent."""
         self._flushing_cells = 0
         self._window = speed.CELLS_AT_FIRST
+        """After so many cells, the stream flushes by itself."""
         self._timed: _TimedFlush | None = None
 
     # ------------------------------------------------------------------------------------------------------- requests
@@ -143,7 +148,7 @@ class Stream:
 
     @contextmanager
     def holding(self) -> Iterator[None]:
-        """Meanwhile `has_room` is false, so guests' requests wait."""
+        """Keep `has_room` false within the block, so that guests' new requests wait."""
         self._hold_count += 1
         try:
             yield
@@ -152,25 +157,31 @@ class Stream:
             self.changed.notify()
 
     def write(self, file: int, offset: int, length: int, data: Buffer | None, done: Done = ignore) -> None:
-        """Data of None stands for zeros."""
+        """Send a write to all copies. Data of None stands for zeros.
+
+        `done` gets True once all current copies have applied it, without a sync. It gets False if the writer has ended.
+        """
         if data is None:
             self._send_change(ZERO, file, offset, length, b"", done)
         else:
             self._send_change(WRITE, file, offset, length, data, done)
 
     def lose(self, file: int, offset: int, length: int, done: Done = ignore) -> None:
-        """Mark sectors as lost. The disk must have checksums."""
+        """Mark the sectors of a range as lost on all copies, in order with the writes. The disk must have checksums."""
         self._send_change(LOSE, file, offset, length, b"", done)
 
     def _send_change(self, kind: int, file: int, offset: int, length: int, data: Buffer, done: Done) -> None:
+        """Append a change to the log, and send it to the copies. Flush if too much is unsynced by now."""
         if self.is_ended:
             done(False)
             return
-        position = self.position = self.position + _ENTRY_BYTES + len(data)
+        position = self.position + _ENTRY_BYTES + len(data)
+        self.position = position
         self._log.append((position, kind, file, offset, length, data))
         self._pending.append((position, done))
         self._send(kind, file, offset, length, data, position)
-        cells, cell_bytes = self._cells, speed.CELL_BYTES
+        cells = self._cells
+        cell_bytes = speed.CELL_BYTES
         cells.add((file, offset // cell_bytes))
         if len(data) > cell_bytes:
             cells.update((file, at // cell_bytes) for at in range(offset, offset + length, cell_bytes))
@@ -178,6 +189,10 @@ class Stream:
             self.flush()
 
     def _send(self, kind: int, file: int, offset: int, length: int, data: Buffer, position: int | None) -> None:
+        """Send one change, with a new random tag, to the current copies and the learners. Tell the file's watchers.
+
+        A copy's reply acknowledges the stream up to `position`. That is None for a change that is sent again.
+        """
         head = REQUEST.pack(kind, file, offset, length, self._random.getrandbits(64))
         for link in self._targets:
             link.send(head, data, position)
@@ -187,17 +202,20 @@ class Stream:
         self._count_request()
 
     def _count_request(self) -> None:
+        """Count one request, and wake the writer if it was idle."""
         self.request_count += 1
         if self.is_idle:
             self.is_idle = False
             self._wake_writer()
 
     def flush(self, done: Done = ignore) -> None:
-        """Make all earlier changes durable on all current copies."""
+        """Make all earlier changes durable on all current copies, and then call `done`. It does not wait."""
         if self.is_ended:
             done(False)
             return
-        position = self.position = self._flush_sent = self.position + 1
+        position = self.position + 1
+        self.position = position
+        self._flush_sent = position
         cell_count = len(self._cells)
         self._cells.clear()
         self._flushing_cells += cell_count
@@ -207,6 +225,7 @@ class Stream:
         self._count_request()
 
     def _send_flush(self, position: int) -> None:
+        """Send a flush to the current copies, and to the learners that have answered their last one. Begin to time it."""
         for link in self._current:
             link.send(_FLUSH, b"", position)
         # Learners sync too, or their unsynced data would stall the next election. A slow one must not collect a queue.
@@ -218,6 +237,7 @@ class Stream:
             self._timed = _TimedFlush(position, self._flushing_cells, trio.current_time())
 
     def _on_flushed(self, position: int, cell_count: int, done: Done, is_done: bool) -> None:
+        """Drop the changes that a flush has made durable from the log, and call the flush's `done`."""
         self.flushed = position
         self._flushing_cells -= cell_count
         while self._log and self._log[0][0] < position:
@@ -225,12 +245,19 @@ class Stream:
         done(is_done)
 
     def read(self, file: int, offset: int, length: int, got: Got, kind: int = READ, tag: int = 0) -> None:
-        """From the first current copy that can. `kind` may also be EXTENTS."""
+        """Read a range from the first current copy that can, and pass the data to `got`, or None if no copy can.
+
+        `kind` may also be EXTENTS, with the greatest number of extents as the `tag`.
+        """
         self.read_count += 1
         self._read(REQUEST.pack(kind, file, offset, length, tag), got, 0)
         self._count_request()
 
     def _read(self, head: bytes, got: Got, index: int) -> None:
+        """Send a packed read request to the current copy at `index`, or park it during an election.
+
+        If no copy is left to ask, it reads the range in halves.
+        """
         if self.is_ended:
             self._finish_read(got, None)
         elif not self._targets:
@@ -241,10 +268,12 @@ class Stream:
             self._read_in_halves(head, got)
 
     def _finish_read(self, got: Got, data: Buffer | None) -> None:
+        """Count a read as ended, and pass its result to `got`."""
         self.read_count -= 1
         got(data)
 
     def _on_read(self, head: bytes, got: Got, index: int, outcome: int, body: Buffer) -> None:
+        """Handle a copy's reply to a read: pass the data on, or ask the next copy. After a failed link, begin again."""
         if outcome == OK:
             self.read_count -= 1
             got(body)
@@ -252,7 +281,8 @@ class Stream:
         kind, file, offset, length, _ = REQUEST.unpack(head)
         if outcome == UNREADABLE and kind == READ and index == 0:
             self.note_damage(file, offset, length)
-        self._read(head, got, index + 1 if outcome == UNREADABLE else 0)
+        next_index = index + 1 if outcome == UNREADABLE else 0
+        self._read(head, got, next_index)
 
     def note_damage(self, file: int, offset: int, length: int) -> None:
         """Have a range compared and corrected soon."""
@@ -261,7 +291,7 @@ class Stream:
             self._wake_writer()
 
     def _read_in_halves(self, head: bytes, got: Got) -> None:
-        """No copy can read the whole range. Each may still have the part that another lacks."""
+        """Read a range that no copy can read whole as two halves. Each copy may still have the part that another lacks."""
         kind, file, offset, length, _ = REQUEST.unpack(head)
         half = length // (2 * SECTOR_BYTES) * SECTOR_BYTES
         if kind != READ or not half:
@@ -280,7 +310,10 @@ class Stream:
         self.read(file, offset, half, got_first)
 
     async def wait(self, begin: Callable[[Callable[[T], None]], None]) -> T:
-        """The result of a request that takes a callback. Raises Superseded, and Lost if no copy can read."""
+        """Start a request by calling `begin` with a callback, and return the result that the callback gets.
+
+        Raises Superseded if the writer has ended, and Lost if no copy can read.
+        """
         results: list[T] = []
         ended = trio.Event()
 
@@ -290,58 +323,81 @@ class Stream:
 
         begin(done)
         await ended.wait()
-        if results[0] is None or results[0] is False:
-            raise Superseded("the disk has another writer") if self.is_ended else Lost
-        return results[0]
+        result = results[0]
+        if result is not None and result is not False:
+            return result
+        if self.is_ended:
+            raise Superseded("the disk has another writer")
+        raise Lost
 
     async def fetch(self, file: int, offset: int, length: int, kind: int = READ, tag: int = 0) -> bytes:
-        """`read`, for a task. Raises as `wait`."""
+        """Read a range as `read` does, wait for it, and return the bytes. Raises Superseded and Lost."""
         body: Buffer | None = await self.wait(partial(self.read, file, offset, length, kind=kind, tag=tag))
         return bytes(body or b"")
 
     @contextmanager
     def watching(self, file: int) -> Iterator[Spans]:
-        """What is sent to the copies for that file meanwhile."""
-        watcher = file, Spans()
+        """Yield a set that collects the ranges of a file that are changed within the block."""
+        written = Spans()
+        watcher = file, written
         self._watchers.append(watcher)
         try:
-            yield watcher[1]
+            yield written
         finally:
             self._watchers.remove(watcher)
 
     # ---------------------------------------------------------------------------------------------------------- links
 
     def resume(self, current: list[Link], learners: list[Link], files: Collection[int]) -> None:
-        """After an election. Reads go to the first of `current`.
+        """Go on with a new epoch's links: send the log again and flush it, and then send the parked reads.
 
-        Only the last value of each byte is sent again, so a crash half way takes back nothing that was acknowledged.
+        Reads go to the first of `current`. `files` are those that the set still has.
         """
-        self._current, self._targets = current, [*current, *learners]
+        self._current = current
+        self._targets = [*current, *learners]
         self._timed = None
         for link in learners:
             link.acknowledged = self.flushed
         if self._log or self._pending:
-            covered: defaultdict[int, Spans] = defaultdict(Spans)
-            for _, kind, file, offset, length, data in reversed(self._log):
-                for start, end in covered[file].gaps(offset, offset + length) if file in files else ():
-                    self._send(kind, file, start, end - start, memoryview(data)[start - offset : end - offset], None)
-                covered[file].add(offset, offset + length)
+            self._replay_log(files)
             self.flush()
         self._retry_parked_reads()
 
+    def _replay_log(self, files: Collection[int]) -> None:
+        """Send the log's changes to these files again, newest first.
+
+        Only the last value of each byte is sent, so a crash half way takes back nothing that was acknowledged.
+        """
+        covered: defaultdict[int, Spans] = defaultdict(Spans)
+        for _, kind, file, offset, length, data in reversed(self._log):
+            if file not in files:
+                continue
+            for start, end in covered[file].gaps(offset, offset + length):
+                part = memoryview(data)[start - offset : end - offset]
+                self._send(kind, file, start, end - start, part, None)
+            covered[file].add(offset, offset + length)
+
     def _retry_parked_reads(self) -> None:
-        parked, self._parked = self._parked, []
-        for again in parked:
-            again()
+        """Start the reads again that have waited for an election."""
+        parked = self._parked
+        self._parked = []
+        for retry in parked:
+            retry()
 
     def pause(self) -> None:
-        """Send nothing more. What all current copies still answer is acknowledged."""
+        """Send nothing more until `resume`. What all current copies still answer is acknowledged."""
         self._targets = []
 
     def on_replies(self, link: Link) -> None:
-        """A link has got replies, or has failed."""
+        """Acknowledge the requests that all current copies have answered, after a link has got replies or has failed.
+
+        A failed learner gets no more requests. If a current copy has failed, nobody does until `resume`.
+        """
         if link.failure and link in self._targets:
-            self._targets = [] if link in self._current else [each for each in self._targets if each is not link]
+            if link in self._current:
+                self._targets = []
+            else:
+                self._targets = [each for each in self._targets if each is not link]
         while link.damaged:
             damage = link.damaged.pop()
             if link in self._current:
@@ -349,14 +405,18 @@ class Stream:
         if self._timed is not None and link.acknowledged >= self._timed.position and link in self._current:
             self._note_flush_time(self._timed, link)
         if self._pending and self._current:
-            position, pending = min([each.acknowledged for each in self._current]), self._pending
-            while pending and pending[0][0] <= position:
-                pending.popleft()[1](True)
+            applied = min([each.acknowledged for each in self._current])
+            pending = self._pending
+            while pending and pending[0][0] <= applied:
+                _, done = pending.popleft()
+                done(True)
         learners = self._targets[len(self._current) :]
-        self._room_until = min([self.flushed, *(each.acknowledged for each in learners)]) + LOG_BYTES_MAX
+        oldest = min([self.flushed, *(each.acknowledged for each in learners)])
+        self._room_until = oldest + LOG_BYTES_MAX
         self.changed.notify()
 
     def _note_flush_time(self, timed: _TimedFlush, link: Link) -> None:
+        """Note a copy's time for the timed flush. After the last copy's, adapt the window and tell the writer."""
         took_s = timed.took_s.setdefault(link.store, trio.current_time() - timed.sent_s)
         if len(timed.took_s) == len(self._current):
             self._timed = None
@@ -365,9 +425,12 @@ class Stream:
 
     def end(self) -> None:
         """Fail all requests, and all later ones."""
-        self.is_ended, self._targets, self._current = True, [], []
+        self.is_ended = True
+        self._targets = []
+        self._current = []
         while self._pending:
-            self._pending.popleft()[1](False)
+            _, done = self._pending.popleft()
+            done(False)
         self._log.clear()
         self._retry_parked_reads()
         self.changed.notify()

@@ -19,11 +19,14 @@ from scheduler.libvirt.ring_disks.checksums import NO_DATA, NO_SUM, lost_mask
 
 
 class Rank(Enum):
+    """How far a copy's data can be trusted in a comparison."""
+
     BEST = auto()
     """It is current, or as good as an election's source."""
     FLUSHED = auto()
     """It has at least every flushed write: it is of the source's epoch but has lost power, or that epoch was never used."""
     OLDER = auto()
+    """It may lack flushed writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +68,8 @@ class View:
 
 
 class Basis(Enum):
+    """Why a block's content is believed to be right, or that there is none."""
+
     CONFIRMED = auto()
     """By a checksum, or by a second copy."""
     UNOPPOSED = auto()
@@ -82,14 +87,17 @@ _LOST = NO_DATA, Basis.LOST
 
 def in_doubt(views: Sequence[View]) -> list[int]:
     """Return the blocks in which the copies differ, or in which a copy does not match its checksum."""
-    rows = [row for view in views for row in (view.actual, view.stored)]
+    rows: list[Sequence[int]] = []
+    for view in views:
+        rows += view.actual, view.stored
     if all(row == rows[0] for row in rows):
         return []
-    return [index for index, values in enumerate(zip(*rows, strict=True)) if values.count(values[0]) < len(rows)]
+    columns = enumerate(zip(*rows, strict=True))
+    return [index for index, values in columns if values.count(values[0]) < len(rows)]
 
 
 def judge(views: Sequence[View], index: int, *, must_agree: bool) -> Verdict:
-    """Decide on one block. The first view is the source's.
+    """Return the checksum of one block's right content, and why it is believed. The first view is the source's.
 
     With `must_agree`, the best copies are current, so they differ only by damage. Otherwise a crash may have left them with
     different unflushed writes, each of which is right.
@@ -101,13 +109,17 @@ def judge(views: Sequence[View], index: int, *, must_agree: bool) -> Verdict:
     if verified:
         return _among_current(best, verified, index)
     for rule in (_by_a_trusted_checksum, _by_agreement, _by_a_lone_copy):
-        if (verdict := rule(views, best, index)) is not None:
+        verdict = rule(views, best, index)
+        if verdict is not None:
             return verdict
     return _LOST
 
 
 def _among_current(best: list[View], verified: list[View], index: int) -> Verdict:
-    """Take the majority. A drive that drops a write and its checksum leaves a block that matches, and is wrong."""
+    """Choose by majority among current copies of which at least one matches its checksum. A tie is contested.
+
+    A match alone is not enough: a drive that drops a write and its checksum leaves a block that matches, and is wrong.
+    """
     without_sums = [view for view in best if view.stored[index] == 0 and not view.is_checked and view.is_whole(index)]
     votes = Counter(view.actual[index] for view in verified)
     if len(votes) == 1 and (len(without_sums) < 2 or verified[0].is_checked):
@@ -135,7 +147,9 @@ def _by_a_trusted_checksum(views: Sequence[View], best: list[View], index: int) 
 def _by_agreement(views: Sequence[View], best: list[View], index: int) -> Verdict | None:
     """Find content that one of the best copies shares with another copy of its epoch."""
     voters = [view for view in views if view.rank is not Rank.OLDER and view.is_whole(index)]
-    for view in (each for each in best if each.is_whole(index)):
+    for view in best:
+        if not view.is_whole(index):
+            continue
         found = view.actual[index]
         agreeing = [each for each in voters if each.actual[index] == found]
         if len(agreeing) < 2:
@@ -152,10 +166,13 @@ def _by_a_lone_copy(views: Sequence[View], best: list[View], index: int) -> Verd
     """Take a block that nothing confirms, unless a copy's checksum or mark speaks against it."""
     flushed = [view for view in views if view.rank is Rank.FLUSHED]
     verified = [view for view in flushed if view.is_verified(index)]
-    if any(view.lost_sectors(index) or (view.is_checked and view.stored[index] != NO_SUM) for view in best):
+    has_mark = any(view.lost_sectors(index) for view in best)
+    has_checksum = any(view.is_checked and view.stored[index] != NO_SUM for view in best)
+    if has_mark or has_checksum:
         return (verified[0].actual[index], Basis.UNOPPOSED) if verified else None
-    candidates = [view for view in best if view.is_whole(index) and not view.is_checked]
-    candidates = candidates or verified or [view for view in flushed if view.is_whole(index) and not view.is_checked]
+    unchecked_best = [view for view in best if view.is_whole(index) and not view.is_checked]
+    unchecked_flushed = [view for view in flushed if view.is_whole(index) and not view.is_checked]
+    candidates = unchecked_best or verified or unchecked_flushed
     if not candidates:
         return None
     older = {view.actual[index] for view in views if view.rank is Rank.OLDER}

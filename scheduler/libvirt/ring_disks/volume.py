@@ -29,13 +29,15 @@ from scheduler.libvirt.ring_disks.layout import Layout, data_file, map_file
 from scheduler.libvirt.ring_disks.messages import EXTENTS, PAIR
 from scheduler.libvirt.ring_disks.pace import Turn
 from scheduler.libvirt.ring_disks.record import Record
-from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, bit_runs, data_runs
+from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, bit_runs, data_runs, overlaps
 from scheduler.libvirt.ring_disks.stream import Done, Got, Lost, Superseded, ignore
 from scheduler.libvirt.ring_disks.writer import Writer
 
 Map: TypeAlias = dict[int, int]
 """By page: one bit for each sector that a layer holds."""
 Change: TypeAlias = Callable[[Layout], Layout]
+_FirstWrite: TypeAlias = tuple[int, int, int, Done, bool]
+"""A write to sectors that its layer does not hold yet: layer, start, end, callback, and whether it wants a flush."""
 _MAP_BYTES_MAX = (1 << 32) - 1
 _MAP_PAGES_AT_ONCE = 2048
 _MERGE_PAGES_AT_ONCE = 8
@@ -43,29 +45,39 @@ _MERGE_PAGES_AT_ONCE = 8
 
 
 def _tell_all(callbacks: list[Done], is_done: bool) -> None:
+    """Call each of these callbacks with the same result."""
     for done in callbacks:
         done(is_done)
 
 
 class Volume:
-    """Offsets and lengths are whole sectors. Requests may be made only while `is_ready`. Coroutines raise Superseded."""
+    """Reads and writes the layers of one set, while this host has its write lock.
+
+    Offsets and lengths are whole sectors. Requests may be made only while `is_ready`. Coroutines raise Superseded.
+    """
 
     def __init__(self, writer: Writer, geometry: Geometry) -> None:
-        self.writer, self.stream, self._geometry = writer, writer.stream, geometry
+        self.writer = writer
+        self.stream = writer.stream
+        self._geometry = geometry
         self.layout = Layout()
         self.is_released = False
         self._page_sectors = geometry.page_bytes // SECTOR_BYTES
         self._all_sectors = (1 << self._page_sectors) - 1
+        """The bits of a page that a layer holds completely. Such pages share this one number."""
         self._maps: dict[int, Map] = {}
+        """By layer. A root has none."""
         self._lock = trio.Lock()
         self._is_quiesced = False
-        self._allocating: list[tuple[int, int, int, Done, bool]] | None = None
+        self._allocating: list[_FirstWrite] | None = None
         """First writes that wait for the next flush. None while no flush for earlier ones is in flight."""
         self._written: set[int] = set()
         """The blocks that were written since the layout's tracking was brought up to date."""
         self._is_tracked = True
         self._merging = (0, 0)
+        """The upper and the lower layer of the running merge. Writes to the upper one go to both."""
         self._overwritten: Spans | None = None
+        """What the guest has written while a merge reads a page."""
 
     @classmethod
     async def claim(cls, writer: Writer, geometry: Geometry, check: Callable[[Layout], object]) -> Volume:
@@ -75,13 +87,17 @@ class Volume:
             check(record.layout)
             if record.write_lock == writer.write_lock:
                 return record
-            layout = record.layout if record.write_lock is None else record.layout.with_written(None)
+            layout = record.layout
+            if record.write_lock is not None:  # the last writer has not stored which blocks it wrote
+                layout = layout.with_written(None)
             return replace(record, layout=replace(layout, spare=0).pruned()).with_write_lock(writer.write_lock)
 
         volume = cls(writer, geometry)
-        volume.layout = (await writer.change(claimed)).layout
-        for layer in (layer for layer, parent in volume.layout.layers if parent):
-            await volume._load_map(layer)
+        record = await writer.change(claimed)
+        volume.layout = record.layout
+        for layer, parent in record.layout.layers:
+            if parent:
+                await volume._load_map(layer)
         return volume
 
     @property
@@ -91,20 +107,23 @@ class Volume:
 
     @property
     def is_ready(self) -> bool:
-        """Otherwise wait for the stream's `changed`, unless it `is_over`."""
+        """Whether it takes requests now. Otherwise wait for the stream's `changed`, unless it `is_over`."""
         return not self._is_quiesced and self.stream.has_room and not self.is_over
 
     # -------------------------------------------------------------------------------------------------------- requests
 
     def read(self, chain: tuple[int, ...], offset: int, length: int, got: Got) -> None:
-        """Read through the layers of `chain`."""
-        pieces = (
-            self._pieces(chain, offset, offset + length) if len(chain) > 1 else [(offset, offset + length, chain[0])]
-        )
-        if len(pieces) == 1:
-            self.stream.read(data_file(pieces[0][2]), offset, length, got)
+        """Read a range, each sector from the first layer of `chain` that holds it. `got` gets the data, or None."""
+        if len(chain) == 1:
+            self.stream.read(data_file(chain[0]), offset, length, got)
             return
-        whole, results = bytearray(length), list[bool]()
+        pieces = self._pieces(chain, offset, offset + length)
+        if len(pieces) == 1:
+            _, _, layer = pieces[0]
+            self.stream.read(data_file(layer), offset, length, got)
+            return
+        whole = bytearray(length)
+        results: list[bool] = []
 
         def arrived(start: int, data: Buffer | None) -> None:
             results.append(data is not None)
@@ -117,70 +136,90 @@ class Volume:
             self.stream.read(data_file(layer), start, end - start, partial(arrived, start))
 
     def _masks(self, start: int, end: int) -> Iterator[tuple[int, int]]:
-        """Each page of a range, with the bits of its sectors in that range."""
+        """Yield the number of each page in a range, with the bits of its sectors in that range."""
         size = self._geometry.page_bytes
         for page in range(start // size, -(-end // size)):
-            low, high = max(start - page * size, 0) // SECTOR_BYTES, min(end - page * size, size) // SECTOR_BYTES
+            low = max(start - page * size, 0) // SECTOR_BYTES
+            high = min(end - page * size, size) // SECTOR_BYTES
             yield page, (1 << high) - (1 << low)
 
     def _spans(self, page: int, bits: int) -> Iterator[Span]:
+        """Return the byte ranges of the disk that the set bits of one page of a map stand for."""
         start = page * self._geometry.page_bytes
         return ((start + low * SECTOR_BYTES, start + high * SECTOR_BYTES) for low, high in bit_runs(bits))
 
     def _pieces(self, chain: tuple[int, ...], start: int, end: int) -> list[tuple[int, int, int]]:
+        """Split a range by the layer of `chain` that each part is read from. Return each part's start, end and layer."""
         pieces: list[tuple[int, int, int]] = []
         for page, wanted in self._masks(start, end):
             for layer in chain:
+                # A root has no map, and holds everything.
                 held = wanted & self._maps[layer].get(page, 0) if layer in self._maps else wanted
                 pieces += [(*span, layer) for span in self._spans(page, held)]
-                if not (wanted := wanted ^ held):
+                wanted ^= held
+                if not wanted:
                     break
         return pieces
 
     async def next_data(self, chain: tuple[int, ...], start: int, end: int) -> Span | None:
-        """The first part of a range that may hold data, in whole pages."""
-        found: list[Span] = []
+        """Return the first part of a range that may hold data in any layer, in whole pages. None if all is a hole."""
         bodies: list[Buffer | None] = []
         for layer in chain:  # all at once, before a merge can take one away
             self.stream.read(data_file(layer), start, end - start, bodies.append, EXTENTS, 1)
         await self.stream.changed.until(lambda: len(bodies) == len(chain))
+        found: list[Span] = []
         for body in bodies:
-            found += [(start, end)] if body is None else PAIR.iter_unpack(body)
+            if body is None:
+                found.append((start, end))
+            else:
+                found.extend(PAIR.iter_unpack(body))
         if not found:
             return None
-        (low, high), size = min(found), self._geometry.page_bytes
+        low, high = min(found)
+        size = self._geometry.page_bytes
         return max(start, low - low % size), min(end, high + -high % size)
 
     def write(
         self, layer: int, offset: int, length: int, data: Buffer | None, done: Done, *, syncs: bool = False
     ) -> None:
-        """To a layer without children. Data of None stands for zeros, which take no space. `syncs` adds a flush."""
+        """Write a range to a layer without children, and call `done` when that may be acknowledged.
+
+        Data of None stands for zeros, which take no space. `syncs` adds a flush. Above a snapshot, the first write of a
+        sector is acknowledged only after its data is flushed and its bit in the map is written.
+        """
         end = offset + length
         if self._is_tracked:
             self._written.update(range(offset // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
-        if layer == self._merging[0]:
-            self.stream.write(data_file(self._merging[1]), offset, length, data)
+        upper, lower = self._merging
+        if layer == upper:
+            self.stream.write(data_file(lower), offset, length, data)
             if self._overwritten is not None:
                 self._overwritten.add(offset, end)
         held = self._maps.get(layer)
-        if held is None or all(held.get(page, 0) & bits == bits for page, bits in self._masks(offset, end)):
+        is_held = held is None or all(held.get(page, 0) & bits == bits for page, bits in self._masks(offset, end))
+        if is_held:
             self.stream.write(data_file(layer), offset, length, data, ignore if syncs else done)
             if syncs:
                 self.stream.flush(done)
             return
         self.stream.write(data_file(layer), offset, length, data)
+        first_write = layer, offset, end, done, syncs
         if self._allocating is None:
-            self._allocate([(layer, offset, end, done, syncs)])
+            self._allocate([first_write])
         else:
-            self._allocating.append((layer, offset, end, done, syncs))
+            self._allocating.append(first_write)
 
-    def _allocate(self, batch: list[tuple[int, int, int, Done, bool]]) -> None:
+    def _allocate(self, batch: list[_FirstWrite]) -> None:
+        """Flush the data of these first writes, and then set their bits. Those that arrive meanwhile are the next batch."""
+
         def flushed(is_done: bool) -> None:
             for layer in {each[0] for each in batch}:
-                self._mark_written(layer, [each[1:] for each in batch if each[0] == layer])
-            following, self._allocating = self._allocating, None
-            if following:
-                self._allocate(following)
+                writes = [each[1:] for each in batch if each[0] == layer]
+                self._mark_written(layer, writes)
+            next_batch = self._allocating
+            self._allocating = None
+            if next_batch:
+                self._allocate(next_batch)
 
         self._allocating = []
         self.stream.flush(flushed)
@@ -191,11 +230,14 @@ class Volume:
         for start, end, _, _ in writes:
             for page, bits in self._masks(start, end):
                 added[page] = added.get(page, 0) | bits
-        self._set_bits(layer, added, partial(_tell_all, [done for _, _, done, syncs in writes if not syncs]))
-        if syncing := [done for _, _, done, syncs in writes if syncs]:
+        plain = [done for _, _, done, syncs in writes if not syncs]
+        syncing = [done for _, _, done, syncs in writes if syncs]
+        self._set_bits(layer, added, partial(_tell_all, plain))
+        if syncing:
             self.stream.flush(partial(_tell_all, syncing))
 
     def _set_bits(self, layer: int, added: Map, done: Done = ignore) -> None:
+        """Add bits to a layer's map, and write the changed pages to the copies. `done` is called when they have them."""
         held = self._maps[layer]
         for page, bits in added.items():
             bits |= held.get(page, 0)
@@ -204,19 +246,24 @@ class Volume:
 
     def _write_map(self, layer: int, pages: Iterable[int], done: Done = ignore) -> None:
         """Store these pages of a map. It writes whole blocks, so that no copy must read one to get its checksum."""
-        held, size, runs = self._maps[layer], self._page_sectors // 8, Spans()
-        count = self._geometry.grain_bytes // size
+        held = self._maps[layer]
+        size = self._page_sectors // 8
+        pages_per_block = self._geometry.grain_bytes // size
+        runs = Spans()
         for page in pages:
-            runs.add(page - page % count, page - page % count + count)
+            first = page - page % pages_per_block
+            runs.add(first, first + pages_per_block)
         spans = list(runs)
         for low, high in spans:
             data = bytearray((high - low) * size)
             for page in held.keys() & range(low, high):
-                data[(page - low) * size : (page - low + 1) * size] = held[page].to_bytes(size, "little")
-            self.stream.write(map_file(layer), low * size, len(data), data, done if high == spans[-1][1] else ignore)
+                at = (page - low) * size
+                data[at : at + size] = held[page].to_bytes(size, "little")
+            is_last = high == spans[-1][1]
+            self.stream.write(map_file(layer), low * size, len(data), data, done if is_last else ignore)
 
     async def _load_map(self, layer: int) -> None:
-        """Read a layer's map. Where that is lost, the layer holds the pages, as lost sectors."""
+        """Read a layer's map from the copies into memory. Where that is lost, the layer holds the pages, as lost sectors."""
         held: Map = {}
         lost: list[Span] = []
         size = self._page_sectors // 8
@@ -228,7 +275,8 @@ class Volume:
                 data, missing = await self._salvage(map_file(layer), first * size, length)
                 lost += missing
                 for at in range(0, len(data), size):
-                    if bits := int.from_bytes(data[at : at + size], "little"):
+                    bits = int.from_bytes(data[at : at + size], "little")
+                    if bits:
                         held[first + at // size] = self._all_sectors if bits == self._all_sectors else bits
         self._maps[layer] = held
         if lost:
@@ -246,14 +294,19 @@ class Volume:
         for start, end in used:
             self._maps[layer].update(self._masks(start, end))
             self.stream.note_damage(data_file(layer), start, end - start)
-        self._write_map(layer, [page for start, end in spans for page in range(start // size, end // size)])
+        pages: list[int] = []
+        for start, end in spans:
+            pages += range(start // size, end // size)
+        self._write_map(layer, pages)
         await self.flush()
 
     def restore_lost_maps(self) -> None:
         """Write the lost parts of maps again, from memory."""
         size = self._page_sectors // 8
         for loss in self.writer.record.lost:
-            if loss.file == map_file(layer := loss.file // 2) and layer in self._maps and self.is_ready:
+            layer = loss.file // 2
+            is_in_map = loss.file == map_file(layer) and layer in self._maps
+            if is_in_map and self.is_ready:
                 start, end = in_the_file(loss)
                 self._write_map(layer, range(start // size, -(-end // size)))
 
@@ -267,16 +320,20 @@ class Volume:
         except Lost:
             if not self.writer.record.checksums:
                 raise
-        lost = await self._lost_parts(file, start, start + length)
+        end = start + length
+        lost = await self._lost_parts(file, start, end)
         data = bytearray(length)
-        for low, high in lost.gaps(start, start + length):
+        for low, high in lost.gaps(start, end):
             data[low - start : high - start] = await self.stream.fetch(file, low, high - low)
-        return bytes(data), [
-            (max(low, start), min(high, start + length)) for low, high in lost if low < start + length and start < high
-        ]
+        return bytes(data), overlaps(lost, start, end)
 
     async def _lost_parts(self, file: int, start: int, end: int) -> Spans:
-        lost, size = Spans(), self._geometry.page_bytes
+        """Scrub the pages that a range touches, and return what no copy has of them.
+
+        Raises TryAgain while a member is away that may have it.
+        """
+        lost = Spans()
+        size = self._geometry.page_bytes
         for page in range(start - start % size, end, size):
             outcome = await self.writer.examine(file, page)
             if outcome.lost and not outcome.is_final:
@@ -292,13 +349,12 @@ class Volume:
             size = self._geometry.page_bytes
             pieces = self._pieces(chain, offset, offset + length)
             pages = sorted({(data_file(layer), start - start % size) for start, _, layer in pieces})
-            lost = {page: (await self.writer.examine(*page)).lost for page in pages}
+            outcomes = {page: await self.writer.examine(*page) for page in pages}
             for start, end, layer in pieces:
-                for low, high in lost[data_file(layer), start - start % size]:
-                    low, high = max(low, start), min(high, end)
-                    if low < high:
-                        part = data[low - offset : high - offset]
-                        await self.stream.wait(partial(self.write, chain[0], low, high - low, part, syncs=True))
+                lost = outcomes[data_file(layer), start - start % size].lost
+                for low, high in overlaps(lost, start, end):
+                    part = data[low - offset : high - offset]
+                    await self.stream.wait(partial(self.write, chain[0], low, high - low, part, syncs=True))
             for page in pages:
                 await self.writer.examine(*page)
         self.writer.scrubber.findings.has_new_losses = True  # the top layer may hide them now
@@ -312,7 +368,10 @@ class Volume:
 
     @asynccontextmanager
     async def _quiesced(self) -> AsyncIterator[None]:
-        """Meanwhile no request is in flight, and all are flushed. The caller has the lock."""
+        """Hold back new requests for the block, which begins once those in flight have ended and are flushed.
+
+        The caller has `_lock`.
+        """
         if self.is_over:
             raise Superseded("the disk has another writer")
         self._is_quiesced = True
@@ -333,21 +392,26 @@ class Volume:
             await self._commit(change, releases=releases)
 
     async def _commit(self, change: Change, *, releases: bool = False) -> None:
-        before = self.layout
+        """Store a changed layout in the record, with the blocks written so far, and use it. The volume is quiesced."""
         misread = set(self.writer.scrubber.findings.misread)
-        layout = change(before.with_written(sorted(self._written | misread))).pruned()
-        releases |= layout.holder not in ("", self.writer.write_lock.host) or not layout.entries
+        tracked = self.layout.with_written(sorted(self._written | misread))
+        layout = change(tracked).pruned()
+        is_held_elsewhere = layout.holder not in ("", self.writer.write_lock.host)
+        if is_held_elsewhere or not layout.entries:
+            releases = True
 
         def changed(record: Record) -> Record:
             if not layout.entries:
                 return record.deleted()
             if record.write_lock != self.writer.write_lock:
                 raise Superseded("the disk has just been deleted")
-            return replace(record, layout=layout).with_write_lock(None if releases else record.write_lock)
+            write_lock = None if releases else record.write_lock
+            return replace(record, layout=layout).with_write_lock(write_lock)
 
         with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
             await self.writer.change(changed)
-        self.layout, self.is_released = layout, releases
+        self.layout = layout
+        self.is_released = releases
         self._written.clear()
         self.writer.scrubber.findings.misread -= misread
         self._is_tracked = any(entry.tracking is not None for entry in layout.entries)
@@ -356,11 +420,18 @@ class Volume:
             self._merging = (0, 0)
 
     async def merge(self, turn: Turn) -> None:
-        """Do the first possible merge, unless the layers change so that it is impossible. Requests go on meanwhile."""
+        """Copy one layer into the one below it, which no snapshot needs any more, and drop the upper one.
+
+        It does the layout's first possible merge, and stops if the layers change so that this is impossible. Requests go on
+        meanwhile.
+        """
         async with self._lock, self._quiesced():
-            if not (merges := self.layout.merges()):
+            merges = self.layout.merges()
+            if not merges:
                 return
-            upper, lower = pair = self._merging = merges[0]
+            pair = merges[0]
+            self._merging = pair
+        upper, lower = pair
         pages = sorted(self._maps.get(upper, ()))
         copied: list[int] = []
         for page in pages:
@@ -396,24 +467,38 @@ class Volume:
                 self.stream.write(data_file(upper), page * self._geometry.page_bytes, self._geometry.page_bytes, None)
 
     async def _merge_page(self, upper: int, lower: int, page: int) -> None:
+        """Copy the sectors that the upper layer holds of one page to the lower one, with their marks of loss.
+
+        What the guest writes meanwhile goes to both layers, and is not overwritten.
+        """
         spans = list(self._spans(page, self._maps[upper][page]))
-        start, length = spans[0][0], spans[-1][1] - spans[0][0]
+        start = spans[0][0]
+        length = spans[-1][1] - start
         await self.stream.changed.until(lambda: self.stream.has_room)
         await self._compare_unchecked_page(data_file(upper), page * self._geometry.page_bytes)
-        overwritten = self._overwritten = Spans()
+
+        skipped = Spans()
+        self._overwritten = skipped
+        data = b""
+        lost: list[Span] = []
         try:
             has_data = await self.stream.fetch(data_file(upper), start, length, EXTENTS, 1)
-            data, lost = await self._salvage(data_file(upper), start, length) if has_data else (b"", [])
+            if has_data:
+                data, lost = await self._salvage(data_file(upper), start, length)
         finally:
             self._overwritten = None
-        held = [gap for span in spans for gap in overwritten.gaps(*span)]
-        for low, high in ((max(a, c), min(b, d)) for a, b in held for c, d in lost if a < d and c < b):
-            self.stream.lose(data_file(lower), low, high - low)
-            self.stream.note_damage(data_file(lower), low, high - low)
-            overwritten.add(low, high)
-        for gap_start, gap_end in (gap for span in spans for gap in overwritten.gaps(*span)):
-            gap = gap_start - start, gap_end - start
-            for low, high, is_data in data_runs(data, *gap, self._geometry.grain_bytes) if data else [(*gap, False)]:
+
+        for gap in skipped.gaps_in(spans):
+            for low, high in overlaps(lost, *gap):
+                self.stream.lose(data_file(lower), low, high - low)
+                self.stream.note_damage(data_file(lower), low, high - low)
+                skipped.add(low, high)
+        for gap_start, gap_end in skipped.gaps_in(spans):
+            if data:
+                runs = data_runs(data, gap_start - start, gap_end - start, self._geometry.grain_bytes)
+            else:
+                runs = [(gap_start - start, gap_end - start, False)]
+            for low, high, is_data in runs:
                 self.stream.write(data_file(lower), start + low, high - low, data[low:high] if is_data else None)
 
     async def _compare_unchecked_page(self, file: int, page: int) -> None:

@@ -1,5 +1,11 @@
 """The writer of one replica set: it holds elections, and in each epoch serves the stream and looks after the copies.
 
+Problem: copies fail and return while a guest writes, and another host may take the disk at any time.
+
+Idea: within an epoch, every current copy must answer every request. Whenever a copy fails, lags or has caught up, the writer
+ends the epoch and holds an election for the next. The guest's requests wait in the stream meanwhile. A copy that answers but
+is behind is a *learner*: it gets the writes and is repaired, but nothing waits for its answers.
+
 Invariants:
 - The set of current copies never changes within an epoch.
 - A writer that has had the write lock ends for good when it finds another. So it never sends its log over another's writes.
@@ -41,6 +47,7 @@ from scheduler.libvirt.wire import pack, unpack
 PROBE_S: Final = 2.0
 """How often a missing copy is looked for."""
 _RETRY_S: Final = 0.02, 2.0
+"""The least and the longest wait after a failed election."""
 _YIELD_S: Final = 0.5, 8.0
 """How long a writer lets a rival's election run. It doubles, so the rival gets through in the end."""
 _IDLE_TICKS: Final = 4
@@ -76,11 +83,19 @@ class WriterContext:
 
 
 class Writer:
-    """`run` it once. Only a writer whose record has its `write_lock` may write to the stream."""
+    """Keeps a majority of one set's copies current, and stores changes of its record.
+
+    `run` it once. It may write to the stream only while the record has its `write_lock`.
+    """
 
     def __init__(self, group: str, known: Record, context: WriterContext, *, founds: bool = False) -> None:
-        """`known` names the stores to ask first. With `founds`, they become the members unless a majority says otherwise."""
-        self.group, self.record, self._context = group, known, context
+        """Prepare a writer that first asks the stores of the `known` record.
+
+        With `founds`, those become the members unless a majority says otherwise. That creates a set, or recovers one.
+        """
+        self.group = group
+        self.record = known
+        self._context = context
         self._founding = known if founds else None
         self.write_lock = WriteLock(context.host, context.random.getrandbits(63))
         self.changed = Signal()
@@ -104,7 +119,9 @@ class Writer:
         self._is_working = False
         self._change_lock = trio.Lock()
         self._wanted_change: Callable[[Record], Record] | None = None
+        """The change of the record that a caller of `change` waits for."""
         self._proposed: Record | None = None
+        """The record that was last sent to the copies. They may have stored it without saying so."""
         self._scrubbing: tuple[Repair, Participants] | None = None
         """What compares the current copies of the established epoch."""
         self._slow_flushes = SlowFlushes()
@@ -113,11 +130,12 @@ class Writer:
         self._own_epochs: set[int] = set()
         """Its last established epoch, and those that it has tried since."""
         self._unreadable_since_s = math.inf
+        """Since when elections have failed for a block that no copy which answers can read."""
         self._yield_s = _YIELD_S[0]
 
     @property
     def is_serving(self) -> bool:
-        """Whether it has an epoch."""
+        """Whether it has an established epoch that is not about to end."""
         return self._links is not None and not self._is_ending
 
     @property
@@ -152,7 +170,10 @@ class Writer:
         return [] if self._links is None else [link.store for link in self._links.voting]
 
     async def examine(self, file: int, page: int) -> Outcome:
-        """Compare one page of the copies, correct it, and return what is left. Raises Superseded."""
+        """Scrub the page at offset `page` of a file, and return what stays lost or in doubt. Raises Superseded.
+
+        It waits for an epoch, and tries again if a copy fails.
+        """
         while True:
             await self.changed.until(lambda: self.is_serving or self.stream.is_ended)
             if self._scrubbing is None or self.stream.is_ended:
@@ -168,11 +189,13 @@ class Writer:
             self._end_epoch()
 
     def _lacks_checksums(self, record: Record) -> bool:
-        return self._context.wants_checksums() and not (record.checksums or record.is_deleted)
+        """Tell whether the settings want checksums, and this living set has none yet."""
+        return self._context.wants_checksums() and not record.checksums and not record.is_deleted
 
     def ping(self) -> None:
-        """Find out now whether all copies are still there."""
-        self._ask_all(self._links.alive if self._links is not None else [], PING)
+        """Ping all copies of the epoch without waiting, so that one which is gone gets noticed."""
+        alive = [] if self._links is None else self._links.alive
+        self._ask_all(alive, PING)
 
     async def confirm(self) -> None:
         """Return once a majority has shown that no other writer had an epoch when this was called. Raises Superseded."""
@@ -196,31 +219,41 @@ class Writer:
         return answers
 
     async def change(self, change: Callable[[Record], Record]) -> Record:
-        """Change the record. `change` may raise, and may be called again, also on its own result. Raises Superseded.
+        """Apply `change` to the record, store the result on all current copies, and return it. Raises Superseded.
 
-        If this is cancelled, the change may still take effect, and the epoch ends.
+        `change` may raise, and may be called again, also on its own result. If this is cancelled, the change may still
+        take effect, and the epoch ends.
         """
         async with self._change_lock:
-            self._want(change)
+            self._begin_change(change)
             try:
                 while True:
                     await self.changed.until(lambda: self.is_serving or self.stream.is_ended)
                     if self.record == self._proposed:
                         return self.record
-                    if (links := self._links) is None:
+                    links = self._links
+                    if links is None:
                         raise Superseded("the disk's writer on this host has ended")
-                    if (record := change(self.record)) == self.record:
+                    record = change(self.record)
+                    if record == self.record:
                         return record
                     await self._store_record(links, replace(record, version=self.record.version + 1))
             finally:
                 self._wanted_change = None
 
-    def _want(self, change: Callable[[Record], Record]) -> None:
-        self._wanted_change, self._proposed = change, None
+    def _begin_change(self, change: Callable[[Record], Record]) -> None:
+        """Note the change of the record that is wanted now, and forget what was proposed for the one before."""
+        self._wanted_change = change
+        self._proposed = None
 
     async def _store_record(self, links: Links, record: Record) -> None:
+        """Send a record to all current copies, and adopt it once all have stored it.
+
+        The epoch ends if a copy fails, or if the record names other stores.
+        """
         assert has_quorum(self.current, record), "a change of members needs a majority of the new ones"
-        self._proposed, is_stored = record, False
+        self._proposed = record
+        is_stored = False
         answers = self._ask_all(links.voting, RECORD, pack(record))
         try:
             with suppress(LinkFailed):
@@ -229,31 +262,42 @@ class Writer:
                 is_stored = True
         finally:
             if links is self._links:
-                self._is_ending |= not is_stored or set(record.stores) != set(self.record.stores)
+                has_other_stores = set(record.stores) != set(self.record.stores)
+                if not is_stored or has_other_stores:
+                    self._is_ending = True
                 if is_stored:
                     self._adopt_record(record)
                 self.changed.notify()
 
     def _adopt_record(self, record: Record) -> None:
-        self.record, self._has_write_lock = record, record.write_lock == self.write_lock
+        """Make a stored record the writer's own, and note whether it has this writer's lock."""
+        self.record = record
+        self._has_write_lock = record.write_lock == self.write_lock
         if self._links is not None:
             self._links.record = record
 
     def _publish_progress(self, problem: str, **progress: float) -> None:
+        """Set `problem` and each store's `progress`, in whole percents. Tell the host if they have changed."""
         progress = {store: math.floor(done * 100) / 100 for store, done in progress.items()}
         if (problem, progress) != (self.problem, self.progress):
-            self.problem, self.progress = problem, progress
+            self.problem = problem
+            self.progress = progress
             self._context.changed()
 
     # --------------------------------------------------------------------------------------------------------- epochs
 
     async def run(self) -> None:
-        """Run until it is superseded or cancelled. Raises nothing."""
+        """Hold elections and serve their epochs, until superseded or cancelled. Then end the stream. Raises nothing."""
         retry_s = _RETRY_S[0]
         try:
-            while (has_served := await self._run_epoch()) is not None:
-                retry_s = _RETRY_S[0] if has_served else min(2 * retry_s, _RETRY_S[1])
-                if not has_served:
+            while True:
+                has_served = await self._run_epoch()
+                if has_served is None:
+                    return
+                if has_served:
+                    retry_s = _RETRY_S[0]
+                else:
+                    retry_s = min(2 * retry_s, _RETRY_S[1])
                     await trio.sleep(retry_s * (0.5 + self._context.random.random()))
         finally:
             self._links = None
@@ -261,22 +305,20 @@ class Writer:
             self.changed.notify()
 
     async def _run_epoch(self) -> bool | None:
-        """One election, and its epoch. Whether there was one that had room; None if the writer is to end."""
-        context = self._context
+        """Hold one election, and serve its epoch until that ends.
+
+        Return True if it has served, and None if the writer is to end. False means that the next election should wait:
+        this one has failed, or the ring was full and nothing got flushed.
+        """
         async with trio.open_nursery() as nursery:
-            links = Links(
-                nursery,
-                self._hello,
-                context.connect,
-                self._failures,
-                self._on_replies,
-            )
+            links = Links(nursery, self._hello, self._context.connect, self._failures, self._on_replies)
             try:
                 nursery.start_soon(self._run_timer, links)
                 await self._elect(links, nursery)
-                flushed, was_full = self.stream.flushed, self.waits_for_room
+                flushed_before = self.stream.flushed
+                was_full = self.waits_for_room
                 await self._serve(links)
-                return not was_full or self.stream.flushed > flushed
+                return not was_full or self.stream.flushed > flushed_before
             except LinkFailed as error:
                 self._publish_progress(str(error))
                 return False
@@ -288,9 +330,11 @@ class Writer:
                 nursery.cancel_scope.cancel()
 
     def _hello(self, store: str) -> Hello:
+        """Return the first message of a connection to this set's copy in a store."""
         return Hello(store, self.group, self._context.host, knows_checksums=True)
 
     def _on_replies(self, link: Link) -> None:
+        """Pass a link's replies or failure on to the stream. End the epoch if a current copy has failed."""
         self.stream.on_replies(link)
         if link.failure and self._links is not None and link in self._links.voting:
             self._is_ending = True
@@ -300,9 +344,10 @@ class Writer:
             self.changed.notify()
 
     def _on_flush_timed(self, took_s: dict[str, float]) -> None:
-        """Leave out a copy that keeps the guest waiting, if the others are a majority."""
+        """Note each store's time for a flush. Leave out a copy that is slow again and again, if the others suffice."""
         store = self._slow_flushes.add(took_s)
-        if store is None or (links := self._links) is None:
+        links = self._links
+        if store is None or links is None:
             return
         others = [link.store for link in links.voting if link.store != store and not link.failure]
         if has_quorum(others, self.record):
@@ -313,41 +358,55 @@ class Writer:
             self._end_epoch()
 
     async def _run_timer(self, links: Links) -> None:
-        stream, idle_ticks, count = self.stream, 0, -1
-        unflushed_ticks, flushed = 0, stream.flushed
+        """At each tick, give up on silent or lagging copies, and flush writes that have waited for long.
+
+        It sleeps while the writer is idle, and runs until cancelled.
+        """
+        stream = self.stream
+        idle_ticks = 0
+        unflushed_ticks = 0
+        last_request_count = -1
+        last_flushed = stream.flushed
         while True:
             await trio.sleep(TICK_S)
             links.tick()
+
             is_busy = links is not self._links or self.is_working or any(link.waiting for link in links.alive)
-            idle_ticks, count = 0 if is_busy or count != stream.request_count else idle_ticks + 1, stream.request_count
-            unflushed_ticks = unflushed_ticks + 1 if stream.has_unflushed and flushed == stream.flushed else 0
-            flushed = stream.flushed
+            has_new_requests = stream.request_count != last_request_count
+            idle_ticks = 0 if is_busy or has_new_requests else idle_ticks + 1
+            last_request_count = stream.request_count
+
+            is_still_unflushed = stream.has_unflushed and stream.flushed == last_flushed
+            unflushed_ticks = unflushed_ticks + 1 if is_still_unflushed else 0
+            last_flushed = stream.flushed
+
             for link in self._slow_learners(links):
                 if stream.is_held_back_by(link):
                     link.fail(SLOW)
-            if (idle_ticks >= _IDLE_TICKS or unflushed_ticks >= _UNFLUSHED_TICKS_MAX) and stream.has_unflushed:
+
+            is_idle = idle_ticks >= _IDLE_TICKS
+            is_flush_due = is_idle or unflushed_ticks >= _UNFLUSHED_TICKS_MAX
+            if is_flush_due and stream.has_unflushed:
                 stream.flush()
-            elif idle_ticks >= _IDLE_TICKS:
+            elif is_idle:
                 stream.is_idle = True
                 await self.changed.until(lambda: not stream.is_idle or self.is_working or self._is_ending)
 
     def _slow_learners(self, links: Links) -> list[Link]:
+        """Return the live links to copies that are not current, and count as slow."""
         return [link for link in links.alive if link.store in self._failures.slow and link not in links.voting]
 
     async def _elect(self, links: Links, nursery: trio.Nursery) -> None:
-        context, election = self._context, Election(links, self.record, self._founding)
+        """Establish a new epoch: get promises, make a majority equal, and adopt its record.
+
+        Raises LinkFailed if this attempt fails, and Superseded if the writer is to end.
+        """
+        election = Election(links, self.record, self._founding)
         self._require_write_lock(await election.gather())
         nursery.start_soon(election.end_if_outdated)
-        others = (each for each in election.statuses.values() if each.writer not in ("", context.host))
-        rivals = [each for each in others if 0 < self._epoch < each.promised]
         is_repairing = not self._has_write_lock and self._wanted_change is None
-        if rivals and is_repairing:
-            raise Superseded("another host looks after the copies")
-        if self._has_write_lock and not all(each.is_repairing for each in rivals):
-            self._epoch = max(each.promised for each in election.statuses.values())
-            self._yield_s = min(2 * (yield_s := self._yield_s), _YIELD_S[1])
-            await trio.sleep(yield_s)
-            raise LinkFailed("another host holds an election")
+        await self._yield_to_rivals(election, is_repairing=is_repairing)
+
         try:
             start = await election.promise(is_repairing=is_repairing)
         finally:
@@ -357,6 +416,40 @@ class Writer:
         record = self._first_record(start)
         empty = {store for store, status in election.statuses.items() if status.record is None}
         self.scrubber.findings.renewed |= empty & {each.store for each in record.bad_blocks}
+
+        current = await self._equalize_and_join(election, links, start, record)
+        self._own_epochs = {election.epoch}
+        self._check_room(election, record)
+        self._founding = None
+        self._links = links
+        # A former member may delete its copy only after an epoch that it has not promised.
+        has_former = any(store not in record.stores for store in election.statuses)
+        self._is_ending = has_former or any(link.failure for link in current)
+        self._adopt_record(record)
+
+    async def _yield_to_rivals(self, election: Election, *, is_repairing: bool) -> None:
+        """Give up this election if another host's writer has got a later promise, and should go first.
+
+        A writer that only repairs ends with Superseded. One with the write lock waits and raises LinkFailed, unless
+        the rivals only repair.
+        """
+        statuses = election.statuses.values()
+        promised_elsewhere = (each for each in statuses if each.writer not in ("", self._context.host))
+        rivals = [each for each in promised_elsewhere if 0 < self._epoch < each.promised]
+        if rivals and is_repairing:
+            raise Superseded("another host looks after the copies")
+        if self._has_write_lock and not all(each.is_repairing for each in rivals):
+            self._epoch = max(each.promised for each in statuses)
+            yield_s = self._yield_s
+            self._yield_s = min(2 * yield_s, _YIELD_S[1])
+            await trio.sleep(yield_s)
+            raise LinkFailed("another host holds an election")
+
+    async def _equalize_and_join(self, election: Election, links: Links, start: Start, record: Record) -> list[Link]:
+        """Repair a majority at full speed, have it join the epoch, and return its links. Raises LinkFailed.
+
+        A block that none of them can read is given up in a recovery, or after LOSS_PATIENCE_S if there are checksums.
+        """
         repair = self._new_repair(record, unthrottled)
         has_waited = record.checksums and trio.current_time() > self._unreadable_since_s + LOSS_PATIENCE_S
         repair.accepts_loss = start.is_forced or has_waited
@@ -372,88 +465,101 @@ class Writer:
             self.is_equalizing = False
             self.copied_bytes += repair.copied_bytes
         self._unreadable_since_s = math.inf
-        self._own_epochs = {election.epoch}
-        self._check_room(election, record)
-        self._founding, self._links = None, links
-        # A former member may delete its copy only after an epoch that it has not promised.
-        has_former = any(store not in record.stores for store in election.statuses)
-        self._is_ending = has_former or any(link.failure for link in current)
-        self._adopt_record(record)
+        return current
 
     def _new_repair(self, record: Record, turn: Turn) -> Repair:
+        """Return a `Repair` for this writer's stream, whose steps are paced by `turn`."""
         context = self._context
         return Repair(self.stream, context.geometry, context.random, turn, self.scrubber.findings, record.checksums)
 
     def _note_source(self, source: Status, epoch: int) -> None:
-        """Remember if the copies may lack acknowledged changes. Once they have joined, they no longer show that."""
-        if self.stream.has_log and not (source.is_intact and source.joined in self._own_epochs):
+        """Note how far the log must be sent again, if an election's source may lack acknowledged changes.
+
+        Once the copies have joined `epoch`, they no longer show that.
+        """
+        has_all_changes = source.is_intact and source.joined in self._own_epochs
+        if self.stream.has_log and not has_all_changes:
             self._replay_until = self.stream.position
         self._own_epochs.add(epoch)
 
     def _check_room(self, election: Election, record: Record) -> None:
-        """After an election: hold back writes if the ring is full. Raises Superseded if it has some already."""
+        """Hold back new writes if an election has found the ring full.
+
+        Raises Superseded if writes are in flight already, unless only the log has changes that were acknowledged.
+        """
         stream = self.stream
         stream.is_full = is_full(election.statuses.values(), record)
-        if (
-            stream.is_full
-            and stream.has_unacknowledged
-            and stream.flushed >= self._replay_until
-            and not record.is_deleted
-        ):
+        is_stuck = stream.is_full and stream.has_unacknowledged
+        must_replay = stream.flushed < self._replay_until
+        if is_stuck and not must_replay and not record.is_deleted:
             log.warning("the ring has no room for a disk's writes", group=self.group)
             raise Superseded("the ring is full")
 
     def _require_write_lock(self, start: Start) -> None:
-        if self._has_write_lock and start.record.write_lock != self.write_lock and start.record != self._proposed:
+        """Raise Superseded if this writer had the write lock, and has lost it other than by its own change."""
+        has_lost_lock = self._has_write_lock and start.record.write_lock != self.write_lock
+        if has_lost_lock and start.record != self._proposed:
             log.warning("another host has taken a disk", group=self.group)
             raise Superseded("another host has taken the disk")
 
     def _first_record(self, start: Start) -> Record:
-        """A deletion takes effect with the election, so it does not wait for a repair that a full disk would stop."""
-        with suppress(HypervisorError):
-            if (
-                self._wanted_change is not None
-                and (record := self._wanted_change(start.record)).is_deleted
-                and record != start.record
-            ):
-                self._proposed = replace(record, version=start.record.version + 1)
-                return self._proposed
+        """Return the record with which the new epoch begins: the source's, but deleted or with checksums if wanted.
+
+        A deletion takes effect with the election, so it does not wait for a repair that a full disk would stop.
+        """
+        if self._wanted_change is not None:
+            with suppress(HypervisorError):
+                record = self._wanted_change(start.record)
+                if record.is_deleted and record != start.record:
+                    self._proposed = replace(record, version=start.record.version + 1)
+                    return self._proposed
         if self._lacks_checksums(start.record):
-            # The change that was on its way counts as stored if it is this record's predecessor.
             record = replace(start.record, checksums=True)
-            self._proposed = record if start.record == self._proposed else self._proposed
+            # The change that was on its way counts as stored if it is this record's predecessor.
+            if start.record == self._proposed:
+                self._proposed = record
             return record
         return start.record
 
     async def _serve(self, links: Links) -> None:
+        """Serve one established epoch until it ends: resume the stream, repair learners, scrub, and look for copies."""
         began_s = trio.current_time()
+        # Reads go to the first copy, so a local one comes first.
         current = sorted(links.voting, key=lambda link: not self._context.is_local(link.store))
         learners = [link for link in links.alive if link not in current and link.store in self.record.stores]
-        for link in [each for each in links.all if each not in (*current, *learners)]:
+        unused = [link for link in links.all if link not in current and link not in learners]
+        for link in unused:
             links.drop(link)
-        self._failures.slow &= {*self.record.stores} - {link.store for link in current}
-        ranks = {**dict.fromkeys(current, Rank.BEST), **dict.fromkeys(learners, Rank.OLDER)}
+        not_current = set(self.record.stores) - {link.store for link in current}
+        self._failures.slow &= not_current
+
+        ranks = dict.fromkeys(current, Rank.BEST) | dict.fromkeys(learners, Rank.OLDER)
         repair = self._new_repair(self.record, self._context.turn)
         party = Participants(Purpose.SCRUB, ranks, self.record.members)
         self._scrubbing = repair, party
         if not self._is_ending:
             self.stream.resume(current, learners, self.record.layout.files)
-        self._publish_progress("", **{link.store: self.progress.get(link.store, 0.0) for link in learners})
+        progress = {link.store: self.progress.get(link.store, 0.0) for link in learners}
+        self._publish_progress("", **progress)
         self._context.changed()
         self.changed.notify()
+
+        jobs = (
+            partial(self._maintain_members, links, repair, party, learners),
+            partial(self.scrubber.run, repair, party),
+            partial(self._await_room, links),
+        )
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(
-                    self._end_epoch_on_failure, partial(self._maintain_members, links, repair, party, learners)
-                )
-                nursery.start_soon(self._end_epoch_on_failure, partial(self.scrubber.run, repair, party))
-                nursery.start_soon(self._end_epoch_on_failure, partial(self._await_room, links))
+                for job in jobs:
+                    nursery.start_soon(self._end_epoch_on_failure, job)
                 nursery.start_soon(self._probe_missing_copies, links)
                 await self.changed.until(lambda: self._is_ending)
                 nursery.cancel_scope.cancel()
         finally:
             self.stream.pause()
             self.copied_bytes += repair.copied_bytes
+
         for link in current:
             if link.failure and not link.is_refused:
                 log.warning("a copy of a disk is left out", group=self.group, store=link.store, reason=link.failure)
@@ -469,43 +575,53 @@ class Writer:
         awaited = current if has_failure else links.all
 
         def is_over() -> bool:
-            has_majority = has_quorum([link.store for link in current if not link.failure], self.record)
-            return not has_majority or not any(link.waiting for link in awaited if not link.failure)
+            working = [link.store for link in current if not link.failure]
+            if not has_quorum(working, self.record):
+                return True
+            return not any(link.waiting for link in awaited if not link.failure)
 
         # After a failure the guest has waited already. The failed copy may be back before a silent one answers.
         with trio.move_on_after(LAG_S_MAX if has_failure else math.inf):
             await links.changed.until(is_over)
 
     def _end_epoch(self) -> None:
+        """Ask for the epoch to end, so that a new election follows."""
         self._is_ending = True
         self.changed.notify()
 
     # -------------------------------------------------------------------------------------------------- within an epoch
 
     async def _probe_missing_copies(self, links: Links) -> None:
-        """Hold another election when a missing copy answers."""
+        """Greet the missing copies every PROBE_S, and end the epoch when one answers. Runs until cancelled."""
 
         def missing() -> list[str]:
-            return sorted({*self.record.stores} - {link.store for link in links.alive})
+            connected = {link.store for link in links.alive}
+            return sorted(set(self.record.stores) - connected)
 
         while True:
             await self.changed.until(missing)
-            for link in [each for each in links.all if each.failure and each not in links.voting]:
+            failed_learners = [link for link in links.all if link.failure and link not in links.voting]
+            for link in failed_learners:
                 links.drop(link)
             await trio.sleep(PROBE_S)
-            for store in (each for each in missing() if not self._failures.is_backing_off(each)):
-                if (found := await links.greet(store)) is not None:
-                    found[0].fail("it has answered")
+            for store in missing():
+                if self._failures.is_backing_off(store):
+                    continue
+                found = await links.greet(store)
+                if found is not None:
+                    link, _ = found
+                    link.fail("it has answered")
                     self._end_epoch()
 
     async def _end_epoch_on_failure(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run `work`, and end the epoch if it raises LinkFailed."""
         try:
             await work()
         except LinkFailed:
             self._end_epoch()
 
     async def _await_room(self, links: Links) -> None:
-        """Let writes go on when a majority has room again."""
+        """While the ring is full, keep asking the current copies. Let writes go on when a majority has room again."""
         while self.stream.is_full:
             await trio.sleep(_ROOM_S)
             statuses = []
@@ -516,13 +632,15 @@ class Writer:
         self.stream.changed.notify()
 
     async def _maintain_members(self, links: Links, repair: Repair, party: Participants, learners: list[Link]) -> None:
-        """Change the members, and bring a learner up to date for the next election."""
+        """Finish a replacement that is ready. Then repair one learner, and end the epoch so that it can join."""
         slow = self._failures.slow
         self._is_working = True
         try:
-            if (record := next_members(self.record, self.current)) != self.record:
+            record = next_members(self.record, self.current)
+            if record != self.record:
                 await self._replace_member(links)
-            for learner in sorted(learners, key=lambda link: (link.store in slow, link.store not in record.members)):
+            by_priority = sorted(learners, key=lambda link: (link.store in slow, link.store not in record.members))
+            for learner in by_priority:
                 if await self._catch_up(repair, replace(party, purpose=Purpose.CATCH_UP, target=learner)):
                     self._end_epoch()
                     return
@@ -530,27 +648,39 @@ class Writer:
             self._is_working = False
 
     async def _replace_member(self, links: Links) -> None:
-        """Both steps, so that the time with four members is short."""
+        """Add the incoming member to the record, and then drop the outgoing one.
+
+        Both steps follow each other at once, so that the time with four members is short.
+        """
+
+        def next_step(record: Record) -> Record:
+            is_same_epoch = links is self._links
+            return next_members(record, self.current) if is_same_epoch else record
+
         for _ in range(2):
-            await self.change(lambda record: next_members(record, self.current) if links is self._links else record)
+            await self.change(next_step)
 
     async def _catch_up(self, repair: Repair, party: Participants) -> bool:
-        """Repair the party's target. False if that has failed."""
+        """Repair the learner `party.target`, and wait until it is fast enough. Return False if it has failed."""
         learner = party.target
         assert learner is not None
-        problem, others = "", {store: done for store, done in self.progress.items() if store != learner.store}
+        problem = ""
+        others = {store: done for store, done in self.progress.items() if store != learner.store}
         try:
             keys = await differing_regions(party.source, learner, self.record.layout.files)
             for index, key in enumerate(keys):
                 self._publish_progress("", **others, **{learner.store: index / len(keys)})
                 await repair.repair_region(party, key)
                 self.changed.notify()  # the scrubber reports what it has found
-            while learner.store in self._failures.slow and not await self._is_fast(party, learner):  # noqa: ASYNC110
+            while learner.store in self._failures.slow:
+                if await self._is_fast(party, learner):
+                    break
                 await trio.sleep(_TRIAL_S)
             self._failures.slow.discard(learner.store)
             return True
         except Unreadable as error:
-            learner.fail(problem := str(error))
+            problem = str(error)
+            learner.fail(problem)
         except LinkFailed:
             if not learner.failure:
                 raise
@@ -566,6 +696,7 @@ class Writer:
             answers = dict(zip(links, self._ask_all(links, FLUSH), strict=True))
             for answer in answers.values():
                 await answer.get()
-            if straggler({link.store: answer.arrived_s - sent_s for link, answer in answers.items()}) == learner.store:
+            took_s = {link.store: answer.arrived_s - sent_s for link, answer in answers.items()}
+            if straggler(took_s) == learner.store:
                 return False
         return True

@@ -15,7 +15,7 @@ from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.layout import Layout
 from scheduler.libvirt.ring_disks.messages import WRITE, split_key
 from scheduler.libvirt.ring_disks.record import Status
-from scheduler.libvirt.ring_disks.repair import Outcome, Participants, Repair
+from scheduler.libvirt.ring_disks.repair import Outcome, Participants, Repair, Tiers
 from scheduler.libvirt.ring_disks.room import Room
 from scheduler.libvirt.ring_disks.session import Session
 from scheduler.libvirt.ring_disks.spans import Spans
@@ -178,7 +178,7 @@ async def _does_nothing(real, *arguments):
 
 
 def _asks_the_source_alone(real, party):
-    return real(party) if party.target is None else [[party.source, party.target]] * 3
+    return real(party) if party.target is None else Tiers(*[[party.source, party.target]] * 3)
 
 
 def _trusts_the_rest(real, layers, file, block):
