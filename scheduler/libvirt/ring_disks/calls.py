@@ -10,7 +10,7 @@ from scheduler.libvirt.wire import Call
 
 @dataclass(frozen=True)
 class ListCopies(Call[Listing | None]):
-    """The host's listing, or None if it is still the one that the caller has after `wait_s`."""
+    """Ask for the host's listing. The answer is None if it is still the one that the caller has after `wait_s`."""
 
     changes = False
     cancellable = True
@@ -55,7 +55,7 @@ class ReadThere(Call[bytes]):
 
 @dataclass(frozen=True)
 class NextDataThere(Call[tuple[int, int] | None]):
-    """Like `ReadThere`, for `Volume.next_data`."""
+    """Ask the host that holds a disk where its next data lies. It is to `Volume.next_data` what `ReadThere` is to a read."""
 
     changes = False
     cancellable = True
@@ -67,7 +67,7 @@ class NextDataThere(Call[tuple[int, int] | None]):
 
 @dataclass(frozen=True)
 class Stopping(Call[None]):
-    """That run of the host's service ends in order. Its guests wait for the next one."""
+    """Announce that this run of a host's service ends in order. Its guests wait for the next one."""
 
     host: str
     run: int

@@ -10,7 +10,7 @@ or stores answer than before.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
@@ -60,13 +60,15 @@ class Listing:
     removed: tuple[str, ...] = ()
 
     def completed(self, earlier: Listing | None) -> Listing:
-        """With the unchanged copies from that listing."""
+        """Return the whole listing, if this one came as a change: with the unchanged copies from the `earlier` one."""
         if not self.is_change and not self.unchanged:
             return self
         known = earlier.by_key if earlier else {}
         if not self.is_change:
             known = {key: known[key] for key in self.unchanged}
-        by_key = updated(known, {**dict.fromkeys(self.removed), **{copy_key(each): each for each in self.copies}})
+        changes: dict[str, Status | None] = dict.fromkeys(self.removed)
+        changes.update({copy_key(each): each for each in self.copies})
+        by_key = updated(known, changes)
         whole = replace(self, copies=tuple(by_key.values()), unchanged=(), is_change=False, removed=())
         vars(whole)["by_key"] = by_key
         return whole
@@ -78,15 +80,18 @@ class Listing:
 
 
 def copy_key(status: Status) -> str:
+    """Return the name of a copy in listings: its store and its set."""
     return f"{status.store}/{status.group}"
 
 
 def without_tracking(status: Status) -> Status:
-    """The status, shortened for a listing."""
-    if (record := status.record) is None or not any(entry.tracking for entry in record.layout.entries):
+    """Return the status as it is listed: without the tracking of changed blocks, which can be large."""
+    record = status.record
+    if record is None or not any(entry.tracking for entry in record.layout.entries):
         return status
     entries = tuple(replace(entry, tracking=None) for entry in record.layout.entries)
-    return replace(status, record=replace(record, layout=replace(record.layout, entries=entries)))
+    layout = replace(record.layout, entries=entries)
+    return replace(status, record=replace(record, layout=layout))
 
 
 @dataclass(frozen=True)
@@ -110,7 +115,7 @@ class Group:
 
     @cached_property
     def is_uniform(self) -> bool:
-        """Whether it lives, and exactly its stores answer, each with its record. Then no copy is to be removed."""
+        """Whether the set lives, and exactly its stores answer, each with its record. Then no copy is to be removed."""
         record = self.record
         if not record.version or record.is_deleted or self.answers.keys() != set(record.stores):
             return False
@@ -129,9 +134,10 @@ class Group:
             return any(each.needs_tombstone for each in found)
         if len(self.record.members) > COPIES or self.record.incoming in self.answers:
             return True
-        return (
-            not all(self.is_current(each.store) for each in found) or len({(s.stamp_sum, s.record) for s in found}) > 1
-        )
+        if not all(self.is_current(each.store) for each in found):
+            return True
+        states = {(each.stamp_sum, each.record) for each in found}
+        return len(states) > 1
 
     @property
     def has_checksums(self) -> bool:
@@ -141,19 +147,22 @@ class Group:
 
     @cached_property
     def can_get_checksums(self) -> bool:
-        """Whether it lacks some, and all members are there to be compared."""
+        """Whether the set lacks some checksums, and all members are current, so that they can be compared."""
         is_complete = all(map(self.is_current, self.record.members))
         return is_complete and not self.has_checksums and not self.record.is_deleted
 
     def is_due(self, every_s: float, now_s: float) -> bool:
-        """Whether to scrub it. A time in the future, from a wrong clock, counts as long ago."""
+        """Tell whether a scrub is due: the last is more than `every_s` ago, and all members are current.
+
+        A time in the future, from a wrong clock, counts as long ago. With `every_s` 0, none is ever due.
+        """
         last_s = self.record.scrubbed_s or self.record.created_s
         return 0 < every_s < abs(now_s - last_s) and all(map(self.is_current, self.record.members))
 
 
 @dataclass(frozen=True)
 class Catalog:
-    """`problem` says why sets may be missing."""
+    """All sets and disks, as one host sees them. `problem` says why sets may be missing."""
 
     groups: dict[str, Group] = field(default_factory=dict)
     entries: dict[str, tuple[Group, LayoutEntry]] = field(default_factory=dict)
@@ -172,16 +181,22 @@ class Catalog:
     """By disk id: all sets that have such a disk."""
 
     def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:
-        """Raises NextSr where a majority does not say."""
+        """Return a disk's set and its entry there, or None if there is no such disk.
+
+        Raises NextSr if too few stores answer to be sure of that, or if the set has no majority.
+        """
         found = self.entries.get(disk_id)
-        if found is None and self.problem:
-            raise NextSr(f"storage ring: {self.problem}", UNLISTED)
-        if found is not None and not found[0].has_quorum:
-            raise NextSr(f"too few copies of disk {found[1].disk.name} answer; `ringstead status` says which")
+        if found is None:
+            if self.problem:
+                raise NextSr(f"storage ring: {self.problem}", UNLISTED)
+            return None
+        group, entry = found
+        if not group.has_quorum:
+            raise NextSr(f"too few copies of disk {entry.disk.name} answer; `ringstead status` says which")
         return found
 
     def disk(self, group: Group, entry: LayoutEntry) -> Disk:
-        """With its copies, for reports. The disk counts for the space of its snapshots."""
+        """Return an entry's disk with the state of its copies, for reports. A disk counts for its snapshots' space."""
         record = group.record
         members = (store for store in record.members if store != record.incoming)
         incoming = self._copy(group, record.incoming) if record.incoming else None
@@ -202,12 +217,15 @@ class Catalog:
         return replace(entry.disk, replication=replication, used_bytes=used_bytes)
 
     def _copy(self, group: Group, store: str) -> CopyFacts:
+        """Return the report on a set's copy in one store: its state, its bad blocks, and whether the store is full."""
         bad = next((each for each in group.record.bad_blocks if each.store == store), BadBlocks(store, 0, 0.0))
         facts = self._state(group, store)
         return replace(facts, is_full=store in self.full, bad_block_count=bad.count, bad_block_s=bad.found_s)
 
     def _state(self, group: Group, store: str) -> CopyFacts:
-        if (status := group.answers.get(store)) is None:
+        """Return whether a set's copy in one store is away, failed, current or behind, with the progress of its repair."""
+        status = group.answers.get(store)
+        if status is None:
             return CopyFacts(store, CopyState.AWAY, problem=self.store_problems.get(store, ""))
         if status.problem:
             return CopyFacts(store, CopyState.FAILED, problem=status.problem, used_bytes=status.used_bytes)
@@ -219,71 +237,109 @@ class Catalog:
 
 
 def lost_ranges(record: Record, entry: LayoutEntry) -> tuple[LostRange, ...]:
-    """Return what one disk or snapshot of a set has lost."""
+    """Return the ranges that one disk or snapshot of a set cannot read from any copy."""
     lost = Spans()
-    for loss in (each for each in record.lost if entry.disk.uuid in each.disks):
-        lost.add(loss.start, min(loss.end, entry.disk.size_bytes))
+    for loss in record.lost:
+        if entry.disk.uuid in loss.disks:
+            lost.add(loss.start, min(loss.end, entry.disk.size_bytes))
     return tuple(LostRange(start, end - start) for start, end in lost)
 
 
 def catalog_of(config: RingConfig, listings: Iterable[Listing], earlier: Catalog | None = None) -> Catalog:
     """Make the catalog from the listings of the hosts that answer. Unchanged sets stay the objects of `earlier`."""
     by_host = {listing.host: listing for listing in listings}
-    answering = frozenset(store for listing in by_host.values() for store in listing.stores)
-    if earlier is None or (earlier.answering, earlier.listings.keys()) != (answering, by_host.keys()):
+    answering: set[str] = set()
+    full: set[str] = set()
+    store_problems: dict[str, str] = {}
+    for listing in by_host.values():
+        answering.update(listing.stores)
+        full.update(listing.full)
+        store_problems.update(listing.problems)
+    if earlier is None or earlier.answering != answering or earlier.listings.keys() != by_host.keys():
         earlier = Catalog()
-    gone, come, touched = list[Status](), list[Status](), set[str]()
-    for host, listing in by_host.items():
-        if (old := earlier.listings.get(host) or Listing(host, 0, 0)) is not listing:
-            removed, added = differing(old.copies, listing.copies)
-            gone += removed
-            come += added
-            touched.update(work.group for work in {*old.writers} ^ {*listing.writers})
-    touched.update(status.group for status in (*gone, *come))
+
+    gone, come, touched = _differences(earlier.listings, by_host)
     copies = regrouped(earlier.copies, gone, come, lambda status: (status.group,))
-    works = {host: {work.group: work for work in each.writers} for host, each in by_host.items() if touched}
-    judged = {group: _group_of(copies.get(group, ()), answering, works) for group in sorted(touched)}
+    writers: dict[str, dict[str, RunningWriter]] = {}
+    if touched:
+        for host, listing in by_host.items():
+            writers[host] = {writer.group: writer for writer in listing.writers}
+    judged = {group: _group_of(copies.get(group, ()), answering, writers) for group in sorted(touched)}
+
     old_groups = [earlier.groups[group] for group in judged if group in earlier.groups]
     new_groups = [group for group in judged.values() if group is not None]
     claimants = regrouped(earlier.claimants, old_groups, new_groups, _disk_ids)
-    disk_ids = (disk_id for group in (*old_groups, *new_groups) for disk_id in _disk_ids(group))
+    entries: dict[str, tuple[Group, LayoutEntry] | None] = {}
+    for group in (*old_groups, *new_groups):
+        for disk_id in _disk_ids(group):
+            entries[disk_id] = _best_claim(disk_id, claimants.get(disk_id, ()))
+    answering_stores = frozenset(answering)
     return Catalog(
-        updated(earlier.groups, judged),
-        updated(earlier.entries, {disk_id: _best_claim(disk_id, claimants.get(disk_id, ())) for disk_id in disk_ids}),
-        listing_problem(config.stores, answering),
-        {store: problem for listing in by_host.values() for store, problem in listing.problems},
-        answering,
-        frozenset(store for listing in by_host.values() for store in listing.full),
-        by_host,
-        copies,
-        claimants,
+        groups=updated(earlier.groups, judged),
+        entries=updated(earlier.entries, entries),
+        problem=listing_problem(config.stores, answering_stores),
+        store_problems=store_problems,
+        answering=answering_stores,
+        full=frozenset(full),
+        listings=by_host,
+        copies=copies,
+        claimants=claimants,
     )
 
 
+def _differences(
+    before: Mapping[str, Listing], after: Mapping[str, Listing]
+) -> tuple[list[Status], list[Status], set[str]]:
+    """Return the statuses that have gone and come between two sets of listings, and the sets to judge anew."""
+    gone: list[Status] = []
+    come: list[Status] = []
+    touched: set[str] = set()
+    for host, listing in after.items():
+        old = before.get(host) or Listing(host, 0, 0)
+        if old is listing:
+            continue
+        removed, added = differing(old.copies, listing.copies)
+        gone += removed
+        come += added
+        changed_writers = set(old.writers) ^ set(listing.writers)
+        touched.update(writer.group for writer in changed_writers)
+    touched.update(status.group for status in (*gone, *come))
+    return gone, come, touched
+
+
 def _group_of(
-    copies: Iterable[Status], answering: frozenset[str], works: Mapping[str, Mapping[str, RunningWriter]]
+    copies: Iterable[Status], answering: Set[str], writers: Mapping[str, Mapping[str, RunningWriter]]
 ) -> Group | None:
-    """Judge a set by its copies. None if none has a record. `works` is by set, for each host that answers."""
+    """Return a set's state, as its copies show it. None if none has a record. `writers` is by host, and then by set."""
     found = {status.store: status for status in sorted(copies, key=lambda status: status.store)}
     source = choose_source(list(found.values()))
-    if (best := source or newest(found.values())) is None or (record := best.record) is None:
+    best = source or newest(found.values())
+    if best is None or best.record is None:
         return None
     group = best.group
+    record = best.record
     empty = {store: Status(store, group) for store in (*record.stores, *record.former) if store in answering}
-    # A host that answers knows best whether it still runs a writer.
-    running = (each for each in found.values() if each.writer and group in works.get(each.writer, (group,)))
-    writer = max(((each.promised, each.writer) for each in running), default=(0, ""))[1]
-    return Group(group, record, best.joined, bool(source), empty | found, writer, works.get(writer, {}).get(group))
+
+    def runs_writer(host: str) -> bool:
+        """A host that answers knows best whether it still runs a writer."""
+        return host not in writers or group in writers[host]
+
+    promises = [(each.promised, each.writer) for each in found.values() if each.writer and runs_writer(each.writer)]
+    _, writer_host = max(promises, default=(0, ""))
+    running = writers.get(writer_host, {}).get(group)
+    return Group(group, record, best.joined, source is not None, empty | found, writer_host, running)
 
 
 def _disk_ids(group: Group) -> Iterable[str]:
+    """Return the ids of a set's disk and snapshots, each once."""
     return dict.fromkeys(entry.disk.disk_id for entry in group.record.layout.entries)
 
 
 def _best_claim(disk_id: str, groups: Iterable[Group]) -> tuple[Group, LayoutEntry] | None:
-    pairs = [
-        (group, entry) for group in groups for entry in group.record.layout.entries if entry.disk.disk_id == disk_id
-    ]
+    """Return the set and entry that count as the disk, where several sets have its id. None if none has."""
+    pairs: list[tuple[Group, LayoutEntry]] = []
+    for group in groups:
+        pairs += [(group, entry) for entry in group.record.layout.entries if entry.disk.disk_id == disk_id]
     pairs.sort(key=lambda pair: (_claim(*pair), pair[0].id))
     return pairs[-1] if pairs else None
 
@@ -295,21 +351,28 @@ def _claim(group: Group, entry: LayoutEntry) -> tuple[bool, int, bool, bool]:
 
 
 def choose_stores(config: RingConfig, catalog: Catalog, host: str) -> tuple[str, ...]:
-    """Stores for a disk that the controller has not placed: answering, this host's, least used. Raises NextSr."""
+    """Choose stores in three zones for a disk that the controller has not placed. Raises NextSr.
+
+    It prefers stores that answer, then those that accept new copies, then this host's, then the least used.
+    """
     taken: defaultdict[str, int] = defaultdict(int)
     for group in catalog.groups.values():
+        size_bytes = max((entry.disk.size_bytes for entry in group.record.layout.entries), default=0)
         for store in group.record.stores:
-            taken[store] += max((entry.disk.size_bytes for entry in group.record.layout.entries), default=0)
+            taken[store] += size_bytes
 
     def rank(store: Store) -> tuple[bool, bool, bool, int, str]:
         return store.sr not in catalog.answering, not store.accepts, store.host != host, taken[store.sr], store.sr
 
-    by_zone = {store.zone: store for store in sorted(config.stores, key=rank, reverse=True)}
-    return checked_stores(config, tuple(store.sr for store in sorted(by_zone.values(), key=rank)[:COPIES]))
+    best_by_zone: dict[tuple[int, int], Store] = {}
+    for candidate in sorted(config.stores, key=rank):
+        best_by_zone.setdefault(candidate.zone, candidate)
+    chosen = tuple(each.sr for each in best_by_zone.values())
+    return checked_stores(config, chosen[:COPIES])
 
 
 def checked_stores(config: RingConfig, stores: tuple[str, ...]) -> tuple[str, ...]:
-    """Raises NextSr unless they are known, and in three zones."""
+    """Return these stores if they are three known ones in three zones. Otherwise raise NextSr."""
     zones = {store.zone for store in config.stores if store.sr in stores}
     if len(stores) != COPIES or len(zones) != COPIES:
         raise NextSr(f"a disk on the ring needs storage on hosts in {COPIES} zones; this host knows of {len(zones)}")

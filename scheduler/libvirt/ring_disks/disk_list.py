@@ -11,6 +11,8 @@ from scheduler.libvirt.ring_disks.catalog import Catalog
 
 
 class DiskList:
+    """The disks of the catalog as an agent sees them, with a log of their changes."""
+
     def __init__(self, run: int) -> None:
         """`run` differs for each start of the service."""
         self._run = str(run)
@@ -21,27 +23,30 @@ class DiskList:
 
     @property
     def generation(self) -> str:
-        """See `RingDisks.generation`."""
+        """A text that changes whenever the state of a disk or of the ring does. See `RingDisks.generation`."""
         return f"{self._run}-{self._change_count}"
 
     def follow(self, catalog: Catalog, *, is_usable: bool) -> None:
-        """Bring the list up to date."""
-        before, self._catalog = self._catalog, catalog
-        self._change_count += (before.problem, self._is_usable) != (catalog.problem, is_usable)
+        """Bring the list up to date with a catalog, and log the disks that have changed."""
+        before = self._catalog
+        self._catalog = catalog
+        if before.problem != catalog.problem or self._is_usable != is_usable:
+            self._change_count += 1
         self._is_usable = is_usable
         if catalog is before:
             return
         gone, come = differing(list(before.entries.values()), list(catalog.entries.values()))
         if (before.full, before.store_problems) != (catalog.full, catalog.store_problems):
             come = list(catalog.entries.values())
-        for disk_id in (entry.disk.disk_id for _, entry in gone):
-            if disk_id not in catalog.entries:
-                self._log.remove(disk_id)
+        for _, entry in gone:
+            if entry.disk.disk_id not in catalog.entries:
+                self._log.remove(entry.disk.disk_id)
                 self._change_count += 1
-        for pair in come:
-            self._note(catalog.disk(*pair))
+        for group, entry in come:
+            self._note(catalog.disk(group, entry))
 
     def _note(self, disk: Disk) -> None:
+        """Log a disk if it has changed. Only a change of its state makes a new generation; one of its figures does not."""
         old = self._log.values.get(disk.disk_id)
         if old is None or not is_same_state(old, disk):
             self._change_count += 1

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -33,34 +34,47 @@ _CONFIRM_S_MAX: Final = 5.0
 
 
 def export_name(opening: Opening, key: bytes) -> str:
-    """All guests of a host share one socket, so a name must be unguessable."""
+    """Return the signed name by which an NBD client opens a disk. All guests share one socket, so it must be unguessable."""
     name = f"{opening.group}.{opening.uuid}.{opening.server_id}"
-    return f"{name}.{hmac.new(key, b'export ' + name.encode(), hashlib.sha256).hexdigest()[:32]}"
+    signature = hmac.new(key, b"export " + name.encode(), hashlib.sha256).hexdigest()
+    return f"{name}.{signature[:32]}"
 
 
 def opening_of(name: str, key: bytes) -> Opening | None:
+    """Return the disk and guest that an export's name stands for. None unless the name is signed with this key."""
     parts = name.split(".")
-    opening = Opening(*parts[:3]) if len(parts) == 4 else None
-    return opening if opening and hmac.compare_digest(export_name(opening, key).encode(), name.encode()) else None
+    if len(parts) != 4:
+        return None
+    opening = Opening(*parts[:3])
+    is_signed = hmac.compare_digest(export_name(opening, key).encode(), name.encode())
+    return opening if is_signed else None
 
 
 def permitted(opening: Opening, layout: Layout, host: str) -> tuple[LayoutEntry, bool]:
-    """The entry, and whether that host may write to it. Raises Gone, and Refused unless it may be read. Pure."""
+    """Return the entry that a client has opened, and whether it may write to it on that host. Pure.
+
+    A guest may write on the disk's holder, and a tool only to an unfinished disk. Raises Gone, and Refused if the disk is
+    no longer attached to the guest.
+    """
     entry = next((each for each in layout.entries if each.disk.uuid == opening.uuid), None)
     if entry is None:
         raise Gone("the disk has been deleted")
     disk = entry.disk
     if opening.server_id and disk.attached_to != opening.server_id:
         raise Refused(f"disk {disk.name} is not attached to that server any more")
-    is_allowed = disk.holder == host and not disk.snapshot_of if opening.server_id else disk.unfinished
+    is_holders_disk = disk.holder == host and not disk.snapshot_of
+    is_allowed = is_holders_disk if opening.server_id else disk.unfinished
     return entry, is_allowed and layout.is_leaf(entry.layer)
 
 
 class Export:
-    """`close` it at the end."""
+    """Finds the volume or the host that serves one client's requests, as the disk moves. `close` it at the end."""
 
     def __init__(self, node: Node, opening: Opening, *, forwards: bool = True) -> None:
-        self._node, self.opening, self._forwards = node, opening, forwards
+        """Without `forwards`, a read of a disk that another host has fails, instead of going there."""
+        self._node = node
+        self.opening = opening
+        self._forwards = forwards
         self.chain: tuple[int, ...] = ()
         """The layers of the volume that `ready` or `locate` has just returned."""
         self.size_bytes = 0
@@ -71,47 +85,61 @@ class Export:
         self.has_written = False
 
     def close(self) -> None:
-        if (opened := self._opened) is not None:
+        """Stop using the disk's writer, so that it can end once it is idle."""
+        opened = self._opened
+        if opened is not None:
             opened.user_count -= 1
             opened.used_s = trio.current_time()
             self._node.changed.notify()
-        self._opened = self._volume = None
+        self._opened = None
+        self._volume = None
 
     async def _group(self) -> Group:
-        """Read now. Raises Gone, NextSr."""
+        """Return the disk's set from fresh listings. Raises Gone, and NextSr if too few of its copies answer."""
         for silent_too in (False, True):
             catalog = await self._node.refresh(silent_too=silent_too)
-            if (group := catalog.groups.get(self.opening.group)) is not None and group.has_quorum:
+            group = catalog.groups.get(self.opening.group)
+            if group is not None and group.has_quorum:
                 return group
         if group is None and not catalog.problem:
             raise Gone("the disk has been deleted")
         raise NextSr("too few copies of the disk answer")
 
     async def begin(self) -> None:
-        """Learn its size. Raises HypervisorError."""
-        opened, layout = self._node.opened.get(self.opening.group), None
-        if (volume := opened.volume if opened else None) is not None and not volume.is_over:
+        """Check that the client may open the disk, and set `size_bytes`. Raises HypervisorError."""
+        opened = self._node.opened.get(self.opening.group)
+        volume = opened.volume if opened else None
+        layout = None
+        if volume is not None and not volume.is_over:
             with suppress(Superseded), trio.move_on_after(_CONFIRM_S_MAX):
                 await volume.writer.confirm()
                 layout = None if volume.is_over else volume.layout
-        layout = layout or (await self._group()).record.layout
-        self.size_bytes = permitted(self.opening, layout, self._node.host)[0].disk.size_bytes
+        if layout is None:
+            group = await self._group()
+            layout = group.record.layout
+        entry, _ = permitted(self.opening, layout, self._node.host)
+        self.size_bytes = entry.disk.size_bytes
 
     def ready(self, *, writes: bool) -> Volume | None:
-        """The volume, if a request may go to it at once."""
+        """Return the volume if a request may go to it at once, and count that request. Otherwise call `locate`."""
         volume = self._volume
-        if volume is None or volume.layout is not self._layout or not volume.is_ready or writes > self._may_write:
+        if volume is None or volume.layout is not self._layout or not volume.is_ready:
             return None
-        self.has_written |= writes
+        if writes:
+            if not self._may_write:
+                return None
+            self.has_written = True
         self._node.guest_requests += 1
         return volume
 
     async def locate(self, *, writes: bool) -> Volume | Peer:
         """Wait until `ready` has a volume, or return the host to read from. Raises Gone, Refused."""
         while (volume := self.ready(writes=writes)) is None:
-            if (volume := self._volume) is None or volume.is_over:
+            volume = self._volume
+            if volume is None or volume.is_over:
                 with suppress(NextSr, TryAgain):
-                    if (peer := await self._acquire(writes)) is not None:
+                    peer = await self._acquire(writes)
+                    if peer is not None:
                         return peer
                     continue
                 await trio.sleep(RETRY_S)
@@ -120,12 +148,14 @@ class Export:
             elif writes and not self._may_write:
                 raise Refused("the disk may not be written here")
             else:
-                await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)
+                await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)  # noqa: B023
         return volume
 
     def _follow(self, layout: Layout) -> None:
+        """Take from a new layout which layers the client reads, and whether it may write. Raises Gone, Refused."""
         entry, self._may_write = permitted(self.opening, layout, self._node.host)
-        self._layout, self.chain = layout, layout.chain(entry.layer)
+        self._layout = layout
+        self.chain = layout.chain(entry.layer)
 
     async def wait_for_room(self, volume: Volume) -> None:
         """Wait until a volume that was full takes this client's writes again. Raises Gone, Refused."""
@@ -137,27 +167,31 @@ class Export:
             raise Refused("the disk may not be written here")
 
     async def _acquire(self, writes: bool) -> Peer | None:
+        """Claim the disk's volume on this host, and confirm its write lock. Raises HypervisorError.
+
+        For a read of a disk that another host has, return that host instead.
+        """
         node = self._node
-        if (
-            self.has_written
-            and self._volume is not None
-            and not self._volume.is_released
-            and not self.opening.server_id
-        ):
+        is_writing_tool = self.has_written and not self.opening.server_id
+        has_lost_volume = self._volume is not None and not self._volume.is_released
+        if is_writing_tool and has_lost_volume:
             raise Refused("another host has taken the disk")
         self.close()
         opened = node.opened.get(self.opening.group)
         if opened is None or opened.volume is None or opened.volume.is_over:
             group = await self._group()
             entry, may_write = permitted(self.opening, group.record.layout, node.host)
-            if writes and (not may_write or entry.disk.holder not in ("", node.host)):
+            is_held_elsewhere = entry.disk.holder not in ("", node.host)
+            if writes and (not may_write or is_held_elsewhere):
                 raise Refused("the disk may not be written here")
-            if not writes and (home := node.home(group)) != node.host:
+            home = node.home(group)
+            if not writes and home != node.host:
                 if not self._forwards:
                     raise Refused("another host has the disk now")
                 return node.peer(home)
             opened = node.open(group.id, group.record)
-        self._opened, self._layout = opened, None
+        self._opened = opened
+        self._layout = None
         opened.user_count += 1
         volume = await node.claim(opened)
         await opened.writer.confirm()
@@ -165,30 +199,32 @@ class Export:
         return None
 
     async def read(self, offset: int, length: int) -> Buffer:
-        """Wherever the disk is. Raises Gone, Refused, Unreachable."""
+        """Read a range, here or through the host that has the disk. Raises Gone, Refused, Unreachable."""
         deadline_s = trio.current_time() + TOOL_S_MAX
         while True:
             try:
-                if isinstance(found := await self.locate(writes=False), Peer):
+                found = await self.locate(writes=False)
+                if isinstance(found, Peer):
                     return await found.call(ReadThere(self.opening, offset, length))
-                volume = found
-                data: Buffer | None = await volume.stream.wait(lambda got: volume.read(self.chain, offset, length, got))  # noqa: B023
+                data: Buffer | None = await found.stream.wait(partial(found.read, self.chain, offset, length))
                 return data or b""
             except (HypervisorError, trio.TooSlowError) as error:
                 await self._before_retry(error, deadline_s)
 
     async def next_data(self, start: int, end: int) -> Span | None:
-        """Like `read`, for `Volume.next_data`."""
+        """Return the first part of a range that may hold data, or None. It finds the disk and raises as `read` does."""
         deadline_s = trio.current_time() + TOOL_S_MAX
         while True:
             try:
-                if isinstance(found := await self.locate(writes=False), Peer):
+                found = await self.locate(writes=False)
+                if isinstance(found, Peer):
                     return await found.call(NextDataThere(self.opening, start, end))
                 return await found.next_data(self.chain, start, end)
             except (HypervisorError, trio.TooSlowError) as error:
                 await self._before_retry(error, deadline_s)
 
     async def _before_retry(self, error: Exception, deadline_s: float) -> None:
+        """Wait before a failed read is tried again. Raise instead if that cannot help, or if the deadline has passed."""
         if not self._forwards:
             raise TryAgain(str(error)) from error
         if isinstance(error, Gone | Refused):

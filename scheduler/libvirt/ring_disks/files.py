@@ -11,11 +11,11 @@ class Files(Protocol):
     """The sparse files of one copy. A power cut keeps any sectors of what was not synced."""
 
     def sizes(self) -> dict[str, int]:
-        """The sizes of all files, by name. Raises ESTALE if a layer's file was replaced by another."""
+        """Return the sizes of all files, by name. Raises ESTALE if a layer's file was replaced by another."""
         ...
 
     def read(self, name: str, offset: int, length: int) -> bytes:
-        """Holes, a missing file and what lies beyond the end read as zeros."""
+        """Return a range of a file. Holes, a missing file and what lies beyond the end read as zeros."""
         ...
 
     def prefetch(self, name: str, offset: int, length: int) -> None:
@@ -23,7 +23,7 @@ class Files(Protocol):
         ...
 
     def write(self, name: str, offset: int, data: Buffer) -> None:
-        """Creates the file, even for no data."""
+        """Write data at an offset, without a sync. It creates the file, even for no data."""
         ...
 
     def zero(self, name: str, offset: int, length: int) -> None:
@@ -35,7 +35,7 @@ class Files(Protocol):
         ...
 
     def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
-        """The first parts of a range that are not holes."""
+        """Return the first `count_max` parts of a range that are not holes."""
         ...
 
     def sync(self, name: str) -> None:
@@ -50,7 +50,7 @@ class Files(Protocol):
         ...
 
     def drop_cache(self) -> None:
-        """After a failed sync: read what is really on the disk from now on. Raises nothing."""
+        """Drop the cached data after a failed sync, so that reads show what is really on the disk. Raises nothing."""
         ...
 
     def remove(self, name: str) -> None:
@@ -66,7 +66,7 @@ class Files(Protocol):
         ...
 
     def used_bytes(self) -> int:
-        """The space that the files physically take."""
+        """Return the space that the files physically take."""
         ...
 
     def close(self) -> None:
@@ -78,23 +78,23 @@ class Folder(Protocol):
     """The copies in one storage directory, by the ids of their replica sets."""
 
     def check(self) -> None:
-        """Raises unless the directory is there: an unmounted one must never look empty."""
+        """Raise unless the directory is there: an unmounted one must never look empty."""
         ...
 
     def groups(self) -> list[str]:
-        """The groups of all copies."""
+        """Return the ids of the replica sets that have a copy here."""
         ...
 
     def open(self, group: str) -> Files:
-        """Creates the copy's folder, durably, if it is missing."""
+        """Return the files of a set's copy. It creates the copy's folder, durably, if that is missing."""
         ...
 
     def remove(self, group: str) -> None:
-        """After a crash the copy is whole, or gone."""
+        """Delete a set's copy. After a crash the copy is whole, or gone."""
         ...
 
     def space(self) -> tuple[int, int]:
-        """The free and the total bytes of the file system."""
+        """Return the free and the total bytes of the file system."""
         ...
 
     def keep_ballast(self, size_bytes: int) -> None:
@@ -102,5 +102,5 @@ class Folder(Protocol):
         ...
 
     def drop_ballast(self) -> bool:
-        """Free that space. False if there was none to free."""
+        """Delete the file of `keep_ballast`, to free its space. Return False if there was none."""
         ...

@@ -48,6 +48,7 @@ _libc.sync_file_range.argtypes = ctypes.c_int, ctypes.c_int64, ctypes.c_int64, c
 
 
 def _inode(about: os.stat_result) -> tuple[int, int]:
+    """Return the device and the inode number, which together identify a file."""
     return about.st_dev, about.st_ino
 
 
@@ -61,11 +62,12 @@ def _is_cached(descriptor: int, offset: int) -> bool:
 
 
 def _replaced() -> OSError:
+    """Return the ESTALE error for a copy whose path leads to other files than before."""
     return OSError(errno.ESTALE, "its files were replaced, or its directory is not mounted")
 
 
 class CopyFiles:
-    """See `Files`. They are opened through one descriptor of their folder, so all belong to the same one."""
+    """A copy's `Files` in a real folder. They are opened through one descriptor of it, so all belong to the same one."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -76,12 +78,16 @@ class CopyFiles:
         """The path and inode of each open file."""
         self._inodes: dict[str, int] = {}
         """Of every file that it has seen, so that it notices a replacement while the file is closed."""
-        self._are_names_synced = self._syncs_often = False
+        self._are_names_synced = False
+        self._syncs_often = False
         self._write_count = 0
         """Since the last sync."""
-        self._prefetch_count = self._cold_until = 0
+        self._prefetch_count = 0
+        self._cold_until = 0
+        """Up to this `_prefetch_count`, every read is prefetched."""
 
     def _open_folder(self) -> int:
+        """Return the folder's descriptor, opening it if needed. Raises ESTALE if the path leads to another folder by now."""
         if self._folder is None:
             folder = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             if _inode(os.fstat(folder)) != self._folder_inode:
@@ -112,8 +118,10 @@ class CopyFiles:
         return self._remember(name, os.open(name, flags, 0o600, dir_fd=self._open_folder()))
 
     def _remember(self, name: str, descriptor: int) -> int:
+        """Keep a newly opened file's descriptor, and return it. Close it and raise ESTALE if the file was replaced."""
         try:
-            self._require_known(name, about := os.fstat(descriptor))
+            about = os.fstat(descriptor)
+            self._require_known(name, about)
         except OSError:
             os.close(descriptor)
             raise
@@ -122,11 +130,13 @@ class CopyFiles:
         return descriptor
 
     def _require_known(self, name: str, about: os.stat_result) -> None:
+        """Raise ESTALE if a name had another inode when it was first seen."""
         if self._inodes.setdefault(name, about.st_ino) != about.st_ino:
             raise _replaced()
 
     @staticmethod
     def _require_at(path: str, inode: tuple[int, int]) -> None:
+        """Raise ESTALE unless a path still leads to that inode."""
         try:
             is_there = _inode(os.stat(path)) == inode
         except FileNotFoundError:
@@ -135,6 +145,7 @@ class CopyFiles:
             raise _replaced()
 
     def sizes(self) -> dict[str, int]:
+        """Return the sizes of all files, by name. Raises ESTALE if a layer's file was replaced by another."""
         with os.scandir(self._path) as found:
             files = {each.name: each.stat() for each in found}
         for name, about in files.items():
@@ -143,31 +154,35 @@ class CopyFiles:
         return {name: about.st_size for name, about in files.items()}
 
     def read(self, name: str, offset: int, length: int) -> bytes:
+        """Return a range of a file. What is missing reads as zeros."""
         descriptor = self._open(name)
-        data = b"" if descriptor is None else os.pread(descriptor, length, offset)
+        if descriptor is None:
+            return bytes(length)
+        data = os.pread(descriptor, length, offset)
         # A read is also short when it meets a bad block. Only the next one tells that from the end of the file.
-        while (
-            descriptor is not None
-            and len(data) < length
-            and (more := os.pread(descriptor, length - len(data), offset + len(data)))
-        ):
+        while len(data) < length:
+            more = os.pread(descriptor, length - len(data), offset + len(data))
+            if not more:
+                break
             data += more
         return data.ljust(length, b"\0")
 
     def prefetch(self, name: str, offset: int, length: int) -> None:
-        """See `Files.prefetch`. While samples show that the data is cached, it saves the system call."""
+        """Have the kernel begin to read a range. While samples show that the data is cached, it saves the system call."""
         self._prefetch_count += 1
         is_sample = self._prefetch_count % _SAMPLE_EVERY == 1
         if not is_sample and self._prefetch_count > self._cold_until:
             return
         with suppress(OSError):
-            if (descriptor := self._open(name)) is None:
+            descriptor = self._open(name)
+            if descriptor is None:
                 return
             if is_sample and not _is_cached(descriptor, offset):
                 self._cold_until = self._prefetch_count + _COLD_FOR
             os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
 
     def write(self, name: str, offset: int, data: Buffer) -> None:
+        """Write to the page cache. Start the device at once for a large write, or if a flush is likely to follow soon."""
         descriptor = self._descriptors.get(name) or self._create(name)
         done = os.pwrite(descriptor, data, offset)
         while done < len(data):
@@ -175,44 +190,57 @@ class CopyFiles:
         if name.endswith(SUMS_SUFFIX):  # a flush does not wait for checksums
             return
         self._write_count += 1
-        if done >= _EAGER_BYTES or (done and self._write_count <= _FEW_WRITES and self._syncs_often):
+        expects_flush = self._syncs_often and self._write_count <= _FEW_WRITES
+        if done >= _EAGER_BYTES or (done and expects_flush):
             _libc.sync_file_range(descriptor, offset, done, _START_WRITING)
 
     def zero(self, name: str, offset: int, length: int) -> None:
-        """See `Files.zero`. Where the file system cannot make holes, zeros are written."""
-        if (descriptor := self._open(name)) is None or not _libc.fallocate(descriptor, _PUNCH_HOLE, offset, length):
+        """Punch a hole into a file. Where the file system cannot make holes, zeros are written."""
+        descriptor = self._open(name)
+        if descriptor is None:
             return
-        if (number := ctypes.get_errno()) != errno.EOPNOTSUPP:
+        if _libc.fallocate(descriptor, _PUNCH_HOLE, offset, length) == 0:
+            return
+        number = ctypes.get_errno()
+        if number != errno.EOPNOTSUPP:
             raise OSError(number, os.strerror(number))
         for start, end in self.extents(name, offset, offset + length, length):
             for at in range(start, end, _ZEROS_BYTES):
                 self.write(name, at, bytes(min(_ZEROS_BYTES, end - at)))
 
     def grow(self, name: str, size_bytes: int) -> None:
+        """Create a file or extend it with a hole, unless it has that size already."""
         descriptor = self._create(name)
         if os.fstat(descriptor).st_size < size_bytes:
             os.ftruncate(descriptor, size_bytes)
 
     def extents(self, name: str, start: int, end: int, count_max: int) -> list[Span]:
-        found: list[Span] = []
+        """Return the first `count_max` parts of a range that are not holes."""
         descriptor = self._open(name)
+        if descriptor is None:
+            return []
+        found: list[Span] = []
+        at = start
         try:
-            while (
-                descriptor is not None
-                and len(found) < count_max
-                and (start := os.lseek(descriptor, start, os.SEEK_DATA)) < end
-            ):
-                found.append((start, start := min(end, os.lseek(descriptor, start, os.SEEK_HOLE))))
+            while len(found) < count_max:
+                data_start = os.lseek(descriptor, at, os.SEEK_DATA)
+                if data_start >= end:
+                    break
+                at = min(end, os.lseek(descriptor, data_start, os.SEEK_HOLE))
+                found.append((data_start, at))
         except OSError as error:
-            if error.errno != errno.ENXIO:
+            if error.errno != errno.ENXIO:  # no data follows
                 raise
         return found
 
     def sync(self, name: str) -> None:
-        if (descriptor := self._open(name)) is not None:
+        """Make a file's data and the names of new files durable. Raises ESTALE if its path leads to another file."""
+        descriptor = self._open(name)
+        if descriptor is not None:
             os.fdatasync(descriptor)
             self._require_at(*self._places[name])
-        self._syncs_often, self._write_count = self._write_count <= _FEW_WRITES, 0
+        self._syncs_often = self._write_count <= _FEW_WRITES
+        self._write_count = 0
         if not self._are_names_synced:
             os.fsync(self._open_folder())
             self._are_names_synced = True
@@ -228,21 +256,27 @@ class CopyFiles:
             sync(self._path)
 
     def drop_cache(self) -> None:
+        """Drop all files from the page cache, so that reads show what is really on the disk. Raises nothing."""
         with suppress(OSError):
             for name in self.sizes():
-                if (descriptor := self._open(name)) is not None:
+                descriptor = self._open(name)
+                if descriptor is not None:
                     os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def remove(self, name: str) -> None:
-        """See `Files.remove`. The last close frees the blocks, which can take seconds, so another thread does it."""
-        if (descriptor := self._open(name)) is not None:
+        """Remove a file durably. The last close frees the blocks, which can take seconds, so another thread does it."""
+        descriptor = self._open(name)
+        if descriptor is not None:
             os.unlink(name, dir_fd=self._open_folder())
             del self._descriptors[name], self._inodes[name]
             threading.Thread(target=os.close, args=(descriptor,), daemon=True).start()
         os.fsync(self._open_folder())
 
     def identity(self) -> str:
-        """See `Files.identity`. A tool that restores only changed files gives those other inodes."""
+        """Return a text that changes when the files are restored: the marker's time of change, and some inodes.
+
+        Those are the headers' and the stamps'. A tool that restores only changed files gives them other inodes.
+        """
         self._require_at(str(self._path), self._folder_inode)
         inodes = [(self._path / name).stat().st_ino for name in (*header.NAMES, stamps.NAME)]
         return f"{(self._path / _MARKER).stat().st_ctime_ns} {inodes}"
@@ -252,6 +286,7 @@ class CopyFiles:
             return sum(each.stat().st_blocks * 512 for each in found)
 
     def close(self) -> None:
+        """Close all descriptors. Later calls open them again."""
         while self._descriptors:
             with suppress(OSError):
                 os.close(self._descriptors.popitem()[1])
@@ -269,10 +304,15 @@ class Drive:
 
 
 class StoreFolder:
-    """See `Folder`. `path` is the storage directory with that uuid, and `own` the disk service's own folder."""
+    """The copies in one real storage directory; a `Folder`.
+
+    `path` is the directory with the uuid `sr`, and `own` the disk service's own folder.
+    """
 
     def __init__(self, own: Path, sr: str, path: str) -> None:
-        self._sr, self._directory, self._path = sr, Path(path), Path(path, FOLDER)
+        self._sr = sr
+        self._directory = Path(path)
+        self._path = Path(path, FOLDER)
         self._drive_file = own / f"drive-{sr}"
 
     def _recognize_drive(self) -> None:
@@ -295,10 +335,12 @@ class StoreFolder:
             write_record(self._drive_file, drive)
 
     def _names(self) -> list[str]:
+        """Return the names of the copies' folders, which are the ids of their sets."""
         names = os.listdir(self._path) if self._path.exists() else []
         return [name for name in names if _GROUP.fullmatch(name)]
 
     def check(self) -> None:
+        """Raise OSError unless the directory has this store's label. An unmounted one must never look empty."""
         try:
             label = read_record(self._directory / LABEL, Label)
         except Refused as error:
@@ -307,13 +349,14 @@ class StoreFolder:
             raise OSError(errno.ENOENT, f"{self._directory} is not that storage directory; is it mounted?")
 
     def groups(self) -> list[str]:
-        """See `Folder.groups`. It also finishes removals."""
+        """Return the ids of the sets that have a copy here. It also notices a changed drive, and finishes removals."""
         self._recognize_drive()
         for removed in self._path.glob(f"*{_REMOVED}"):
             shutil.rmtree(removed, ignore_errors=True)
         return self._names()
 
     def open(self, group: str) -> CopyFiles:
+        """Return the files of a set's copy. A missing folder is created, with empty headers and stamps."""
         if not _GROUP.fullmatch(group):
             raise OSError(errno.EINVAL, "that is not the id of a replica set")
         self._recognize_drive()
@@ -328,21 +371,29 @@ class StoreFolder:
         return CopyFiles(path)
 
     def remove(self, group: str) -> None:
+        """Delete a set's copy: rename its folder durably, and leave the rest to a thread."""
         removed = (self._path / group).rename(self._path / f"{group}.{os.urandom(4).hex()}{_REMOVED}")
         sync(self._path)
         threading.Thread(target=shutil.rmtree, args=(removed, True), daemon=True).start()
 
     def space(self) -> tuple[int, int]:
+        """Return the free and the total bytes of the file system."""
         about = os.statvfs(self._directory)
         return about.f_bavail * about.f_frsize, about.f_blocks * about.f_frsize
 
     def keep_ballast(self, size_bytes: int) -> None:
-        """See `Folder.keep_ballast`. It is random, so that nothing compresses it. A store without copies has none."""
+        """Write a file of that size, which a full store can delete, unless it is there already.
+
+        It is random, so that nothing compresses it. A store without copies has none.
+        """
         path = self._path / _BALLAST
-        if self._path.exists() and (not path.exists() or path.stat().st_size < size_bytes):
+        if not self._path.exists():
+            return
+        if not path.exists() or path.stat().st_size < size_bytes:
             path.write_bytes(os.urandom(size_bytes))
 
     def drop_ballast(self) -> bool:
+        """Delete the file of ballast, to free its space. Return False if there was none."""
         try:
             (self._path / _BALLAST).unlink()
         except FileNotFoundError:

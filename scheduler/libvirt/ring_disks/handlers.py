@@ -30,51 +30,70 @@ _RETURN_S: Final = 0.3
 
 
 async def configure(node: Node, call: ring.Configure) -> None:
-    """Returns when the new stores have been read, or after a moment if their disks hang."""
-    for store in (stores := node.configure(call)):
+    """Apply the agent's configuration, and start to maintain the new stores.
+
+    It returns when those have been read, or after a moment if their disks hang.
+    """
+    stores = node.configure(call)
+    for store in stores:
         node.nursery.start_soon(maintain_store, node, store)
     with trio.move_on_after(5.0):
         await node.changed.until(lambda: all(store.was_checked for store in stores))
 
 
 async def list_disks(node: Node, call: ring.ListRingDisks) -> ring.RingDisks:
-    def generation() -> str:
-        node.disk_list.follow(node.catalog, is_usable=node.witness.hears_most)
-        return node.disk_list.generation
+    """Return the ring's disks, or their changes since `call.since`.
 
-    if not call.unless_generation:
-        if (await node.refresh()).problem:
+    With `unless_generation`, it first waits up to `wait_s` for a change. Otherwise it first reads the other hosts' listings.
+    """
+    if call.unless_generation:
+        with trio.move_on_after(call.wait_s):
+            await _wait_for_other_generation(node, call.unless_generation)
+    else:
+        catalog = await node.refresh()
+        if catalog.problem:
             with trio.move_on_after(_RETURN_S if node.witness.hears_most else math.inf):
                 await node.refresh(silent_too=True)
-    else:
-        with trio.move_on_after(call.wait_s):
-            while generation() == call.unless_generation:
-                seen = node.catalog_generation
-                await node.changed.until(lambda: node.catalog_generation != seen)  # noqa: B023
-                await trio.sleep(_SETTLE_S)
     node.disk_list.follow(node.catalog, is_usable=node.witness.hears_most)
     return node.disk_list.since(call.since)
 
 
+async def _wait_for_other_generation(node: Node, generation: str) -> None:
+    """Wait until the list of disks no longer has that generation."""
+    while True:
+        node.disk_list.follow(node.catalog, is_usable=node.witness.hears_most)
+        if node.disk_list.generation != generation:
+            return
+        seen = node.catalog_generation
+        await node.changed.until(lambda: node.catalog_generation != seen)  # noqa: B023
+        await trio.sleep(_SETTLE_S)
+
+
 async def find_disk(node: Node, call: ring.FindRingDisk) -> Disk | None:
+    """Return a disk from fresh listings, or None if there is none. Raises NextSr if too few copies answer."""
     found = await node.find(call.disk_id)
     return None if found is None else found[1].disk
 
 
 async def check_disks(node: Node, call: ring.CheckRingDisks) -> tuple[DiskAccess, ...]:
+    """Tell for each disk and server of the call whether that guest can use the disk on this host, or why not."""
     if call.fresh:
         await node.refresh()
     return tuple(_access(node, *each) for each in call.disks)
 
 
 def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
+    """Tell by the catalog whether this host holds a disk for a server, and whether it has a majority and room."""
     try:
         found = node.catalog.find(disk_id)
     except NextSr:
         return DiskAccess.NO_MAJORITY
-    if found is None or (found[1].disk.holder, found[1].disk.attached_to) != (node.host, server_id):
+    if found is None:
         return DiskAccess.TAKEN
-    group, opened = found[0], node.opened.get(found[0].id)
+    group, entry = found
+    if entry.disk.holder != node.host or entry.disk.attached_to != server_id:
+        return DiskAccess.TAKEN
+    opened = node.opened.get(group.id)
     if opened is None:
         return DiskAccess.HELD
     with_room = [store for store, status in group.answers.items() if status.problem != FULL]
@@ -83,6 +102,8 @@ def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
 
 
 async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
+    """Return this host's listing, or its changes, once it differs from the caller's. None if it doesn't in `wait_s`."""
+
     def differs() -> bool:
         return (node.run, node.generation) != (call.run, call.generation)
 
@@ -91,35 +112,41 @@ async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
     await trio.lowlevel.checkpoint()
     if not differs():
         return None
-    return (
-        node.listing_since(call.generation, with_removals=call.knows_removals) if call.run == node.run else node.listing
-    )
+    if call.run != node.run:
+        return node.listing
+    return node.listing_since(call.generation, with_removals=call.knows_removals)
 
 
 async def read_there(node: Node, call: calls.ReadThere) -> bytes:
+    """Read a range of a disk that this host has, for another host."""
     with closing(Export(node, call.opening, forwards=False)) as export:
         return bytes(await export.read(call.offset, call.length))
 
 
 async def next_data_there(node: Node, call: calls.NextDataThere) -> tuple[int, int] | None:
+    """Return the first part of a range that may hold data, of a disk that this host has, for another host."""
     with closing(Export(node, call.opening, forwards=False)) as export:
         return await export.next_data(call.start, call.end)
 
 
 async def list_silent_hosts(node: Node, call: ring.ListSilentHosts) -> ring.SilentHosts:
+    """Return which hosts this one hears, and for how long the others have been silent."""
     return node.witness.report(trio.current_time())
 
 
 async def note_stop(node: Node, call: calls.Stopping) -> None:
+    """Note that another host's service stops in order, so that its silence does not count as a failure."""
     node.witness.stopped[call.host] = call.run
     node.changed.notify()
 
 
 def _on_seen(node: Node, call: Any) -> Awaitable[None]:
+    """Perform a step on the disk that the call names in `seen`."""
     return operations.perform(node, call.seen.disk_id, call)
 
 
 def _on_disk(node: Node, call: Any) -> Awaitable[None]:
+    """Perform a step on the disk that the call names in `disk_id`."""
     return operations.perform(node, call.disk_id, call)
 
 

@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 import trio
 
+from ringstead_common.waiting import backoff_s
 from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Pipe, Signal
 from scheduler.libvirt.ring_disks.messages import HELLO, Hello
 from scheduler.libvirt.ring_disks.quorum import has_quorum
@@ -36,10 +37,10 @@ _BACKOFF_S: Final = 1.0, 60.0
 
 @dataclass
 class _Failure:
-    """A copy's last failure, and for how long and until when it is left out."""
+    """A copy's last failure, how many it has had in a row, and until when it is left out."""
 
     reason: str
-    backoff_s: float
+    count: int
     until_s: float
 
 
@@ -67,14 +68,13 @@ class Failures:
         self._timed_out_s = trio.current_time()
 
     def note(self, store: str, reason: str) -> None:
-        """Note that a copy has failed, and leave it out for a while. That time doubles if it has failed before."""
+        """Note that a copy has failed, and leave it out for a while. That time doubles while failures follow each other."""
         now_s = trio.current_time()
         last = self._by_store.get(store)
+        count = 1
         if last is not None and now_s < last.until_s + _BACKOFF_S[1]:
-            backoff_s = min(2 * last.backoff_s, _BACKOFF_S[1])
-        else:
-            backoff_s = _BACKOFF_S[0]
-        self._by_store[store] = _Failure(reason, backoff_s, now_s + backoff_s)
+            count += last.count
+        self._by_store[store] = _Failure(reason, count, now_s + backoff_s(count, *_BACKOFF_S))
 
     def note_lag(self, store: str) -> None:
         """Remember that a copy has kept the guest waiting."""

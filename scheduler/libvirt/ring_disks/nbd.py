@@ -38,23 +38,56 @@ _REQUEST: Final = struct.Struct(">IHHQQI")
 _REPLY: Final = struct.Struct(">IIQ")
 _CHUNK: Final = struct.Struct(">IHHQI")
 _DATA_CHUNK: Final = struct.Struct(">IHHQIQ")
-_REQUEST_MAGIC, _REPLY_MAGIC, _CHUNK_MAGIC, _OPTION_MAGIC = 0x25609513, 0x67446698, 0x668E33EF, 0x3E889045565A9
-_EXPORT_NAME, _ABORT, _INFO, _GO, _STRUCTURED_REPLIES, _SET_CONTEXTS = 1, 2, 6, 7, 8, 10
-_ACK, _INFORMATION, _CONTEXT, _UNSUPPORTED, _UNKNOWN = 1, 3, 4, (1 << 31) + 1, (1 << 31) + 6
-_FIXED_NEWSTYLE, _NO_ZEROES = 1, 2
+_REQUEST_MAGIC: Final = 0x25609513
+_REPLY_MAGIC: Final = 0x67446698
+_CHUNK_MAGIC: Final = 0x668E33EF
+_OPTION_MAGIC: Final = 0x3E889045565A9
+
+# The options of the handshake.
+_EXPORT_NAME: Final = 1
+_ABORT: Final = 2
+_INFO: Final = 6
+_GO: Final = 7
+_STRUCTURED_REPLIES: Final = 8
+_SET_CONTEXTS: Final = 10
+
+# The replies to options.
+_ACK: Final = 1
+_INFORMATION: Final = 3
+_CONTEXT: Final = 4
+_UNSUPPORTED: Final = (1 << 31) + 1
+_UNKNOWN: Final = (1 << 31) + 6
+
+# The flags of the handshake, and of an export.
+_FIXED_NEWSTYLE: Final = 1
+_NO_ZEROES: Final = 2
 _FLAGS: Final = 1 | 1 << 2 | 1 << 3 | 1 << 5 | 1 << 6 | 1 << 11
 """There are flags; flush, FUA, trim, zeroing, fast zeroing."""
-_READ, _WRITE, _DISCONNECT, _FLUSH, _TRIM, _ZERO, _BLOCK_STATUS = 0, 1, 2, 3, 4, 6, 7
+
+# The kinds of requests, and their one flag that matters here.
+_READ: Final = 0
+_WRITE: Final = 1
+_DISCONNECT: Final = 2
+_FLUSH: Final = 3
+_TRIM: Final = 4
+_ZERO: Final = 6
+_BLOCK_STATUS: Final = 7
 _FUA: Final = 1
-_LAST, _DATA, _STATUS, _ERROR = 1, 1, 5, (1 << 15) + 1
+
+# Structured replies: the flag of the last chunk, the kinds of chunks, and the state of an extent.
+_LAST: Final = 1
+_DATA: Final = 1
+_STATUS: Final = 5
+_ERROR: Final = (1 << 15) + 1
 _HOLE_OF_ZEROS: Final = 3
 
 
 class Connection:
-    """One client. `find` opens an export by its name, and raises HypervisorError."""
+    """Serves one NBD client. `find` opens an export by its name, and raises HypervisorError."""
 
     def __init__(self, pipe: SocketPipe, find: Callable[[str], Awaitable[Export]]) -> None:
-        self._pipe, self._find = pipe, find
+        self._pipe = pipe
+        self._find = find
         self.export: Export | None = None
         self._is_structured = False
         self._reading_bytes = 0
@@ -69,8 +102,12 @@ class Connection:
         self._put_aside = Signal()
 
     def fail_requests(self, for_s: float) -> None:
-        """See `FailRequests`. A failed write may still take effect, but only before the client's next one."""
-        failed, self._open_cookies = self._open_cookies, set()  # a new set, since the client uses these cookies again
+        """Fail all requests in flight with EIO, and the new ones for `for_s` too. See `FailRequests`.
+
+        A failed write may still take effect, but only before the client's next one.
+        """
+        failed = self._open_cookies
+        self._open_cookies = set()  # a new set, since the client uses these cookies again
         for cookie in failed:
             self._fail(cookie, errno.EIO)
         self._without_room.clear()
@@ -79,9 +116,10 @@ class Connection:
         self._waiting.cancel()
 
     async def run(self) -> None:
-        """Runs until the client leaves. Raises nothing."""
+        """Negotiate an export, and serve its requests until the client leaves. Raises nothing."""
         try:
-            if (export := await self._negotiate()) is not None:
+            export = await self._negotiate()
+            if export is not None:
                 with first_error():
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._write_when_room, export)
@@ -96,6 +134,7 @@ class Connection:
                 self.export.close()
 
     async def _negotiate(self) -> Export | None:
+        """Answer the client's options, and return the export that it chooses. None if it gives up or breaks the protocol."""
         pipe = self._pipe
 
         def reply(kind: int, body: bytes = b"") -> None:
@@ -110,12 +149,16 @@ class Connection:
                 return None
             body = await pipe.receive_exactly(length)
             if option == _EXPORT_NAME:
-                export = self.export = await self._find(body.decode(errors="replace"))
-                pipe.send(struct.pack(">QH", export.size_bytes, _FLAGS) + bytes(0 if flags & _NO_ZEROES else 124))
+                export = await self._find(body.decode(errors="replace"))
+                self.export = export
+                padding = b"" if flags & _NO_ZEROES else bytes(124)
+                pipe.send(struct.pack(">QH", export.size_bytes, _FLAGS) + padding)
                 return export
             if option in (_INFO, _GO):
+                name_length = int.from_bytes(body[:4], "big")
+                name = body[4 : 4 + name_length].decode(errors="replace")
                 try:
-                    export = await self._find(body[4 : 4 + int.from_bytes(body[:4], "big")].decode(errors="replace"))
+                    export = await self._find(name)
                 except HypervisorError as error:
                     reply(_UNKNOWN, str(error).encode())
                     continue
@@ -134,18 +177,24 @@ class Connection:
                 reply(_UNSUPPORTED)
 
     async def _transmit(self, export: Export) -> None:
+        """Receive requests and submit them, without waiting for their results, until the client disconnects."""
         rest: Buffer = b""
         needed = _REQUEST.size
         while True:
-            buffer, at, needed = memoryview(await self._pipe.receive(rest, needed)), 0, _REQUEST.size
+            buffer = memoryview(await self._pipe.receive(rest, needed))
+            at = 0
+            needed = _REQUEST.size
             while len(buffer) - at >= _REQUEST.size:
                 magic, flags, kind, cookie, offset, length = _REQUEST.unpack_from(buffer, at)
                 if magic != _REQUEST_MAGIC or (kind == _WRITE and length > PAYLOAD_BYTES_MAX):
                     raise Refused("the client does not speak NBD")
-                if (end := at + _REQUEST.size + (length if kind == _WRITE else 0)) > len(buffer):
+                data_at = at + _REQUEST.size
+                end = data_at + length if kind == _WRITE else data_at
+                if end > len(buffer):
                     needed = end - at
                     break
-                data, at = buffer[at + _REQUEST.size : end], end
+                data = buffer[data_at:end]
+                at = end
                 if kind == _DISCONNECT:
                     await self._until(lambda: len(self._open_cookies) <= len(self._without_room))
                     return
@@ -168,23 +217,27 @@ class Connection:
             rest = buffer[at:]
 
     def _is_failing(self) -> bool:
+        """Tell whether new requests must still fail, after `fail_requests`."""
         return trio.current_time() < self._failing_until_s
 
     async def _until(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition that the end of requests brings about. It returns at once if none was ever submitted."""
         if self._volume is not None:
             await self._volume.stream.changed.until(condition)
 
     async def _submit_later(
         self, export: Export, flags: int, kind: int, cookie: int, offset: int, length: int, data: Buffer
     ) -> None:
+        """Serve a request that has to wait: for a volume that is ready, for another host, or for a block status."""
         try:
             if kind == _BLOCK_STATUS:
-                start, end = await export.next_data(offset, offset + length) or (offset + length, 0)
-                extent = (start - offset, _HOLE_OF_ZEROS) if start > offset else (end - offset, 0)
-                self._pipe.send(_CHUNK.pack(_CHUNK_MAGIC, _LAST, _STATUS, cookie, 12) + struct.pack(">III", 1, *extent))
-            elif kind == _FLUSH and not export.opening.server_id and not export.has_written:
-                self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))
-            elif isinstance(volume := await export.locate(writes=kind != _READ), Volume):
+                await self._send_block_status(export, cookie, offset, length)
+                return
+            if kind == _FLUSH and not export.opening.server_id and not export.has_written:
+                self._pipe.send(_REPLY.pack(_REPLY_MAGIC, 0, cookie))  # a tool that has only read
+                return
+            volume = await export.locate(writes=kind != _READ)
+            if isinstance(volume, Volume):
                 self._pipe.require_open()  # a dead client's writes must not overtake its successor's
                 self._submit(export, volume, flags, kind, cookie, offset, length, data)
             else:
@@ -192,9 +245,17 @@ class Connection:
         except HypervisorError as error:
             self._fail(cookie, errno.EPERM if isinstance(error, Refused) else errno.EIO)
 
+    async def _send_block_status(self, export: Export, cookie: int, offset: int, length: int) -> None:
+        """Reply with the first extent of a range: its length, and whether it is a hole."""
+        found = await export.next_data(offset, offset + length)
+        start, end = found or (offset + length, 0)
+        extent = (start - offset, _HOLE_OF_ZEROS) if start > offset else (end - offset, 0)
+        self._pipe.send(_CHUNK.pack(_CHUNK_MAGIC, _LAST, _STATUS, cookie, 12) + struct.pack(">III", 1, *extent))
+
     def _submit(
         self, export: Export, volume: Volume, flags: int, kind: int, cookie: int, offset: int, length: int, data: Buffer
     ) -> None:
+        """Pass a request to a volume that is ready. A callback replies to the client later."""
         self._volume = volume
         self._open_cookies.add(cookie)
         if kind == _READ:
@@ -208,13 +269,13 @@ class Connection:
             self._put_write_aside(export, volume, flags, cookie, offset, data)
         else:
             done = partial(self._on_done, self._open_cookies, cookie)
-            volume.write(
-                export.chain[0], offset, length, data if kind == _WRITE else None, done, syncs=bool(flags & _FUA)
-            )
+            payload = data if kind == _WRITE else None
+            volume.write(export.chain[0], offset, length, payload, done, syncs=bool(flags & _FUA))
 
     def _put_write_aside(
         self, export: Export, volume: Volume, flags: int, cookie: int, offset: int, data: Buffer
     ) -> None:
+        """Queue a guest's write until the ring has room. A tool's write fails with ENOSPC, and so does one too many."""
         if not export.opening.server_id or self._waiting_bytes > _WAITING_BYTES_MAX:
             self._open_cookies.remove(cookie)
             self._fail(cookie, errno.ENOSPC)
@@ -224,7 +285,10 @@ class Connection:
         self._put_aside.notify()
 
     async def _write_when_room(self, export: Export) -> None:
-        """If that raises, the connection ends, and the client repeats the writes."""
+        """Submit the queued writes in order, as the ring gets room. Runs until cancelled.
+
+        If it raises, the connection ends, and the client repeats the writes.
+        """
         while True:
             await self._put_aside.until(lambda: self._without_room)
             first = self._without_room[0]
@@ -238,6 +302,7 @@ class Connection:
                 volume.write(export.chain[0], offset, len(data), data, done, syncs=bool(flags & _FUA))
 
     def _on_done(self, open_cookies: set[int], cookie: int, is_done: bool) -> None:
+        """Reply to a write, trim or flush that has ended, unless `fail_requests` has answered it already."""
         if open_cookies is not self._open_cookies:
             return
         open_cookies.discard(cookie)
@@ -247,6 +312,10 @@ class Connection:
             self._pipe.close()
 
     def _on_read(self, open_cookies: set[int], cookie: int, offset: int, length: int, data: Buffer | None) -> None:
+        """Reply to a read with its data or with EIO, unless `fail_requests` has answered it already.
+
+        If the writer has ended, it closes the connection, so that the client repeats the read.
+        """
         self._reading_bytes -= length
         if open_cookies is not self._open_cookies:
             return
@@ -259,6 +328,7 @@ class Connection:
             self._send_data(cookie, offset, data)
 
     def _send_data(self, cookie: int, offset: int, data: Buffer) -> None:
+        """Send the successful reply to a read."""
         if self._is_structured:
             self._pipe.send(_DATA_CHUNK.pack(_CHUNK_MAGIC, _LAST, _DATA, cookie, 8 + len(data), offset))
         else:
@@ -266,6 +336,7 @@ class Connection:
         self._pipe.send(data)
 
     def _fail(self, cookie: int, number: int) -> None:
+        """Reply to a request with that error number."""
         if self._is_structured:
             self._pipe.send(_CHUNK.pack(_CHUNK_MAGIC, _LAST, _ERROR, cookie, 6) + struct.pack(">IH", number, 0))
         else:
@@ -273,7 +344,9 @@ class Connection:
 
 
 def _is_valid(kind: int, offset: int, length: int, size_bytes: int) -> bool:
+    """Tell whether a request is of a known kind, and covers whole sectors within a disk of that size."""
     if kind == _FLUSH:
         return True
     is_known = kind in (_WRITE, _TRIM, _ZERO, _BLOCK_STATUS) or (kind == _READ and length <= PAYLOAD_BYTES_MAX)
-    return is_known and length > 0 and not (offset | length) % SECTOR_BYTES and offset + length <= size_bytes
+    is_aligned = (offset | length) % SECTOR_BYTES == 0
+    return is_known and is_aligned and length > 0 and offset + length <= size_bytes

@@ -55,17 +55,20 @@ def enlarge_buffers(connection: socket.socket) -> None:
 
 
 class Sockets:
-    """A `Network`, and the answering end of it."""
+    """The real `Network`: it calls and connects to other hosts, and answers their connections."""
 
     def __init__(self, access: Access, find: Callable[[str], LocalStore | None]) -> None:
-        self._access, self._find = access, find
+        self._access = access
+        self._find = find
         self._lock = threading.Lock()
         self._served: dict[socket.socket, threading.Thread] = {}
 
     async def call(self, name: str, address: str, call: Call[A], heartbeat: Progress) -> A:
+        """Send a call to the disk service at an address, and return its answer. Raises HypervisorError."""
         return await Agent(name, address, self._access).call(call, heartbeat)
 
     async def connect(self, address: str) -> SocketPipe:
+        """Return a pipe to the copies at an address. An empty one stands for this host. Raises OSError."""
         if not address:
             ours, theirs = socket.socketpair()
             enlarge_buffers(ours)
@@ -76,18 +79,23 @@ class Sockets:
         try:
             async with await trio.open_tcp_stream(host, port) as stream:
                 await stream.send_all(_FOR_A_COPY)
-                return await self._secured(socket.socket(fileno=stream.socket.detach()), host)
+                connection = socket.socket(fileno=stream.socket.detach())
+                return await self._secured(connection, host)
         except (trio.BrokenResourceError, Refused) as error:
             raise OSError(errno.ECONNREFUSED, str(error)) from error
 
     async def _secured(self, connection: socket.socket, server: str | None) -> SocketPipe:
-        """`server` is the host that was dialled; None on the answering end."""
+        """Return a pipe on a new connection, after TLS if that is configured, and after the proof of the cluster key.
+
+        `server` is the host that was dialled; None on the answering end. On failure the connection is closed.
+        """
         try:
             connection.setblocking(False)
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for option, value in _KEEPALIVE.items():
                 connection.setsockopt(socket.IPPROTO_TCP, option, value)
-            if (context := self._access.client_tls if server else self._access.server_tls) is not None:
+            context = self._access.client_tls if server else self._access.server_tls
+            if context is not None:
                 connection = context.wrap_socket(
                     connection, server_side=server is None, server_hostname=server, do_handshake_on_connect=False
                 )
@@ -97,28 +105,31 @@ class Sockets:
             raise
         pipe = SocketPipe(connection)
         try:
-            await Frames(cast("trio.abc.Stream", _ExactStream(pipe))).prove_key(
-                self._access.key, as_agent=server is None
-            )
+            frames = Frames(cast("trio.abc.Stream", _ExactStream(pipe)))
+            await frames.prove_key(self._access.key, as_agent=server is None)
         except BaseException:
             pipe.close()
             raise
         return pipe
 
     async def accept(self, answer: Callable[[trio.abc.Stream], Awaitable[None]], stream: trio.SocketStream) -> None:
-        """Serve one connection. `answer` gets those that carry a call."""
+        """Serve one incoming connection. One for a copy gets a thread, and `answer` gets one that carries a call."""
         with suppress(*BROKEN, Refused):
             with trio.fail_after(CONNECT_S):
                 if await stream.socket.recv(1, socket.MSG_PEEK) == _FOR_A_COPY:
                     await stream.socket.recv(1)
-                    self._start_thread((await self._secured(socket.socket(fileno=stream.socket.detach()), None)).socket)
+                    connection = socket.socket(fileno=stream.socket.detach())
+                    pipe = await self._secured(connection, None)
+                    self._start_thread(pipe.socket)
                     return
             tls = self._access.server_tls
-            await answer(
-                stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
-            )
+            if tls is None:
+                await answer(stream)
+            else:
+                await answer(trio.SSLStream(stream, tls, server_side=True, https_compatible=True))
 
     def _start_thread(self, connection: socket.socket) -> None:
+        """Start the thread that answers a writer on this connection. Raises OSError if no thread can start."""
         connection.setblocking(True)
         thread = threading.Thread(target=self._answer, args=(connection,), name="copy", daemon=True)
         with self._lock:
@@ -130,6 +141,7 @@ class Sockets:
             self._served[connection] = thread
 
     def _answer(self, connection: socket.socket) -> None:
+        """Answer one writer's requests until its connection ends, and then clean up. It runs in its own thread."""
         session = Session(self._find, connection.sendall)
         try:
             _answer_requests(connection, session)
@@ -152,7 +164,7 @@ class Sockets:
             thread.join(max(0.0, deadline_s - time.monotonic()))
 
     def close(self, wait_s: float) -> None:
-        """End all connections of copies. Blocks."""
+        """End all connections of copies, and wait up to `wait_s` for their threads. Blocks."""
         with self._lock:
             threads = list(self._served.values())
             for connection in self._served:
@@ -163,20 +175,26 @@ class Sockets:
 
 
 def _answer_requests(connection: socket.socket, session: Session) -> None:
-    view, count, needed = memoryview(bytearray(_BUFFER_BYTES)), 0, 1
+    """Receive requests and pass them to the session in batches, until the writer or the session ends. Blocks."""
+    view = memoryview(bytearray(_BUFFER_BYTES))
+    count = 0
+    needed = 1
     while received := connection.recv_into(view[count:]):
-        if (count := count + received) < needed:
+        count += received
+        if count < needed:
             continue
         requests, used, needed = parse(view[:count])
         if not session.handle(requests):
             return
-        rest, count = view[used:count], count - used
+        rest = view[used:count]
+        count -= used
         if needed > len(view):
             view = memoryview(bytearray(needed))
         view[:count] = rest
 
 
 async def _shake_hands(connection: ssl.SSLSocket) -> None:
+    """Complete the TLS handshake of a non-blocking socket."""
     while True:
         try:
             connection.do_handshake()

@@ -51,6 +51,8 @@ log = structlog.get_logger("scheduler.disks")
 
 @dataclass(frozen=True)
 class Machine:
+    """What a node needs of the outside world: the network, folders, threads, a clock and random numbers."""
+
     network: Network
     folder: Callable[[str, str], Folder]
     """From a store's uuid and path. Does no I/O."""
@@ -80,23 +82,31 @@ class OpenSet:
 
 
 class Node:
-    """Its tasks run in `nursery`."""
+    """The state of one host's disk service. Its tasks run in `nursery`."""
 
     def __init__(self, name: str, machine: Machine, nursery: trio.Nursery) -> None:
-        self.name, self.machine, self.nursery = name, machine, nursery
-        self.host, self.config = "", RingConfig()
+        self.name = name
+        self.machine = machine
+        self.nursery = nursery
+        self.host = ""
+        """This host's uuid, once it is configured."""
+        self.config = RingConfig()
         self.stores: dict[str, LocalStore] = {}
         self.store_locks = Locks()
         self.peers: dict[str, Peer] = {}
         self.witness = Witness()
         self.opened: dict[str, OpenSet] = {}
         self.changed = Signal()
-        """When the listing or the catalog has."""
+        """Notified when the listing or the catalog has changed."""
         self.pace = Pace(lambda: self.guest_requests)
         self.guest_requests = 0
-        self.run, self.generation, self.catalog_generation = machine.random.getrandbits(63), 1, 1
+        self.run = machine.random.getrandbits(63)
+        """Tells this start of the service from others."""
+        self.generation = 1
+        self.catalog_generation = 1
         self._listing: Listing | None = None
-        self._catalog, self._is_catalog_current = Catalog(), False
+        self._catalog = Catalog()
+        self._is_catalog_current = False
         self.disk_list = DiskList(self.run)
         self._paths: dict[str, str] = {}
         self._statuses: list[Status] = []
@@ -105,57 +115,78 @@ class Node:
         self._listed_silent: set[str] = set()
 
     def configure(self, call: Configure) -> list[LocalStore]:
-        """Returns the new stores, which the caller must have checked."""
-        machine, new = self.machine, []
-        self.host, self.config, self.pace.bytes_per_s = call.host, call.config, call.config.repair_bytes_per_s
+        """Apply the agent's configuration of stores and peers. Return the new stores, which the caller must have checked."""
+        self.host = call.host
+        self.config = call.config
+        self.pace.bytes_per_s = call.config.repair_bytes_per_s
+        new_stores = self._configure_stores(call)
+        self._configure_peers(call)
+        self._update_witness()
+        self.listing_changed()
+        return new_stores
+
+    def _configure_stores(self, call: Configure) -> list[LocalStore]:
+        """Keep the stores whose path is unchanged, and make the others anew. Return those."""
+        machine = self.machine
+
+        def changed() -> None:
+            machine.soon(self.listing_changed)
+
         self.stores = {sr: self.stores[sr] for sr, path in call.folders if self._paths.get(sr) == path}
         self._paths = dict(call.folders)
+        new_stores = []
         for sr, path in call.folders:
             if sr not in self.stores:
-                folder, changed = machine.folder(sr, path), lambda: machine.soon(self.listing_changed)
+                folder = machine.folder(sr, path)
                 self.stores[sr] = LocalStore(sr, folder, machine.boot, machine.random, machine.geometry, changed)
-                new.append(self.stores[sr])
-        wanted = {store.host: store for store in (*call.config.watched, *call.config.stores) if store.host != call.host}
+                new_stores.append(self.stores[sr])
+        return new_stores
+
+    def _configure_peers(self, call: Configure) -> None:
+        """Begin to follow new hosts, and stop following those that have left or have another address."""
+        stores = (*call.config.watched, *call.config.stores)
+        wanted = {store.host: store for store in stores if store.host != call.host}
         for host, peer in list(self.peers.items()):
             if host not in wanted or wanted[host].address != peer.address:
                 self.peers.pop(host).scope.cancel()
         for host, store in wanted.items():
             if host not in self.peers:
-                self.peers[host] = Peer(host, store.host_name, store.address, machine.network, self._peer_changed)
+                self.peers[host] = Peer(host, store.host_name, store.address, self.machine.network, self._peer_changed)
                 self.nursery.start_soon(self.peers[host].follow)
-        self._update_witness()
-        self.listing_changed()
-        return new
 
     # -------------------------------------------------------------------------------------------------------- catalog
 
     def listing_changed(self) -> None:
-        """A copy, a store or a writer of this host has changed."""
+        """Mark the listing and the catalog as out of date, after a copy, a store or a writer of this host has changed."""
         self.generation += 1
         self._listing = None
         self._catalog_changed()
 
     def _catalog_changed(self) -> None:
+        """Mark the catalog as out of date, and wake those who wait for `changed`."""
         self.catalog_generation += 1
         self._is_catalog_current = False
         self.changed.notify()
 
     def _update_witness(self) -> None:
+        """Tell the witness which hosts answer now, each with the run of its service."""
         heard = {host: peer.listing.run for host, peer in self.peers.items() if peer.listing}
         self.witness.update(self.config, {self.host: self.run, **heard}, trio.current_time())
 
     def _peer_changed(self) -> None:
+        """Update the witness and the catalog after a peer's listing has changed, or it has fallen silent."""
         self._update_witness()
         if self._silent_hosts() != self._listed_silent:
             self.listing_changed()
         self._catalog_changed()
 
     def _silent_hosts(self) -> set[str]:
+        """Return the uuids of the peers that did not answer the last call."""
         return {host for host, peer in self.peers.items() if peer.is_silent}
 
     @property
     def listing(self) -> Listing:
-        """A connection from a silent host does not count as a writer."""
+        """All that this host has: its stores, copies and writers. A silent host's connection counts as no writer."""
         if self._listing is None:
             readable = [store for store in self.stores.values() if not store.problem]
             self._note_statuses(list(chain.from_iterable(store.statuses for store in readable)))
@@ -176,12 +207,16 @@ class Node:
 
     def _note_statuses(self, statuses: list[Status]) -> None:
         """Enter the copies that have changed since the last listing, under a new generation."""
-        log, silent = self._listed, self._silent_hosts()
+        log = self._listed
+        silent = self._silent_hosts()
         gone, come = differing(self._statuses, statuses)
         if silent != self._listed_silent:
             come = statuses
-        self._statuses, self._listed_silent, log.version = statuses, silent, self.generation
-        for key in sorted({*map(copy_key, gone)} - {*map(copy_key, come)}):
+        self._statuses = statuses
+        self._listed_silent = silent
+        log.version = self.generation
+        removed = set(map(copy_key, gone)) - set(map(copy_key, come))
+        for key in sorted(removed):
             log.remove(key)
         for status in come:
             listed = without_tracking(replace(status, writer="") if status.writer in silent else status)
@@ -197,19 +232,21 @@ class Node:
         changed, removed = self._listed.since(generation)
         if with_removals:
             return replace(listing, copies=tuple(changed), is_change=True, removed=tuple(removed))
-        keys = set(map(copy_key, changed))
-        return replace(listing, copies=tuple(changed), unchanged=tuple(k for k in self._listed.values if k not in keys))
+        changed_keys = set(map(copy_key, changed))
+        unchanged = tuple(key for key in self._listed.values if key not in changed_keys)
+        return replace(listing, copies=tuple(changed), unchanged=unchanged)
 
     @property
     def catalog(self) -> Catalog:
         """The catalog from the last listings."""
         if not self._is_catalog_current and self.host:
             listings = [self.listing, *(peer.listing for peer in self.peers.values() if peer.listing)]
-            self._catalog, self._is_catalog_current = catalog_of(self.config, listings, self._catalog), True
+            self._catalog = catalog_of(self.config, listings, self._catalog)
+            self._is_catalog_current = True
         return self._catalog
 
     async def refresh(self, *, silent_too: bool = False) -> Catalog:
-        """The catalog from listings that are read now."""
+        """Read the peers' listings now, and return the catalog. Silent peers are asked only with `silent_too`."""
         async with trio.open_nursery() as nursery:
             for peer in self.peers.values():
                 if silent_too or not peer.is_silent:
@@ -217,25 +254,31 @@ class Node:
         return self.catalog
 
     async def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:
-        """Read now. Raises NextSr."""
+        """Return a disk's set and entry from fresh listings, or None. Raises NextSr if too few hosts answer to tell."""
         try:
-            return (await self.refresh()).find(disk_id)
+            catalog = await self.refresh()
+            return catalog.find(disk_id)
         except NextSr:
-            return (await self.refresh(silent_too=True)).find(disk_id)
+            catalog = await self.refresh(silent_too=True)
+            return catalog.find(disk_id)
 
     async def get(self, disk_id: str) -> tuple[Group, LayoutEntry]:
-        """Raises Gone too."""
-        if (found := await self.find(disk_id)) is None:
+        """Return a disk's set and entry from fresh listings. Raises Gone if there is no such disk, and NextSr."""
+        found = await self.find(disk_id)
+        if found is None:
             raise Gone(f"storage ring has no disk {disk_id}")
         return found
 
     def home(self, group: Group) -> str:
-        """The host that is to change a set's data: its holder, or any that has its writer already."""
+        """Return the host that is to change a set's data: its holder, or else one that has its writer, or else this one."""
+        holder = group.record.layout.holder
+        if holder:
+            return holder
         is_reachable = group.writer in self.peers and not self.peers[group.writer].is_silent
-        return group.record.layout.holder or (group.writer if is_reachable else self.host)
+        return group.writer if is_reachable else self.host
 
     def peer(self, host: str) -> Peer:
-        """Raises Unreachable."""
+        """Return the peer with that uuid. Raises Unreachable if that host has left the ring."""
         if host not in self.peers:
             raise Unreachable("the disk is held by a host that has left the ring")
         return self.peers[host]
@@ -243,6 +286,7 @@ class Node:
     # -------------------------------------------------------------------------------------------------------- writers
 
     async def _connect(self, sr: str) -> Pipe:
+        """Return a pipe to the host of a store, which may be this one. Raises OSError, at once if that host is silent."""
         if sr in self.stores:
             return await self.machine.network.connect("")
         peer = next((self.peers.get(store.host) for store in self.config.stores if store.sr == sr), None)
@@ -251,27 +295,30 @@ class Node:
         return await peer.connect()
 
     def open(self, group: str, known: Record, *, founds: bool = False) -> OpenSet:
-        """The set's writer on this host. If there is none, one starts."""
-        if (opened := self.opened.get(group)) is None or opened.writer.stream.is_ended:
+        """Return the set's writer on this host. If there is none, one starts; see `Writer` for `known` and `founds`."""
+        opened = self.opened.get(group)
+        if opened is None or opened.writer.stream.is_ended:
             machine = self.machine
             context = WriterContext(
-                self.host,
-                self._connect,
-                lambda sr: sr in self.stores,
-                self.pace.turn,
-                machine.random,
-                machine.now_s,
-                self.listing_changed,
-                lambda: self.config.checksums,
-                machine.geometry,
+                host=self.host,
+                connect=self._connect,
+                is_local=lambda sr: sr in self.stores,
+                turn=self.pace.turn,
+                random=machine.random,
+                now_s=machine.now_s,
+                changed=self.listing_changed,
+                wants_checksums=lambda: self.config.checksums,
+                geometry=machine.geometry,
             )
-            opened = self.opened[group] = OpenSet(Writer(group, known, context, founds=founds))
+            opened = OpenSet(Writer(group, known, context, founds=founds))
+            self.opened[group] = opened
             self.nursery.start_soon(self._run, opened)
             self.listing_changed()
         opened.used_s = trio.current_time()
         return opened
 
     async def _run(self, opened: OpenSet) -> None:
+        """Run a set's writer until it ends, and then close the set. An error in it is only logged."""
         try:
             with opened.scope:
                 await opened.writer.run()
@@ -289,13 +336,17 @@ class Node:
 
     @asynccontextmanager
     async def using(self, opened: OpenSet) -> AsyncIterator[OpenSet]:
-        """Keep a writer open for a call. Raises Unreachable if it is without copies for long."""
+        """Keep a writer open within the block.
+
+        If the writer is without a majority for ELECTION_S_MAX, the block is cancelled, and Unreachable is raised.
+        """
 
         async def watch() -> None:
             waited_s = 0.0
             while waited_s < ELECTION_S_MAX:
                 await trio.sleep(1.0)
-                waited_s = 0.0 if opened.writer.is_serving or opened.writer.is_equalizing else waited_s + 1.0
+                has_majority = opened.writer.is_serving or opened.writer.is_equalizing
+                waited_s = 0.0 if has_majority else waited_s + 1.0
             scope.cancel()
 
         opened.user_count += 1
@@ -305,16 +356,18 @@ class Node:
                 self.nursery.start_soon(_within, watching, watch)
                 yield opened
             if scope.cancelled_caught:
-                raise Unreachable(
-                    f"a disk on the ring does not answer: {opened.writer.problem or 'its copies are silent'}"
-                )
+                problem = opened.writer.problem or "its copies are silent"
+                raise Unreachable(f"a disk on the ring does not answer: {problem}")
         finally:
             watching.cancel()
             opened.user_count -= 1
             opened.used_s = trio.current_time()
 
     async def claim(self, opened: OpenSet, check: Callable[[Layout], object] | None = None) -> Volume:
-        """The set's volume. Raises TryAgain if another host holds it, unless `check` decides instead."""
+        """Return the set's volume, after taking its write lock if this host does not have that yet.
+
+        Raises Gone if the disk is deleted, and TryAgain if another host holds it. A given `check` decides instead.
+        """
 
         def is_ours(layout: Layout) -> None:
             if not layout.entries:
@@ -322,11 +375,12 @@ class Node:
             if layout.holder not in ("", self.host):
                 raise TryAgain(f"disk {layout.entries[-1].disk.name} is in use on another host")
 
+        check = check or is_ours
         async with opened.claiming:
             if opened.volume is None or opened.volume.is_over:
-                opened.volume = await Volume.claim(opened.writer, self.machine.geometry, check or is_ours)
+                opened.volume = await Volume.claim(opened.writer, self.machine.geometry, check)
             else:
-                (check or is_ours)(opened.volume.layout)
+                check(opened.volume.layout)
             return opened.volume
 
     async def release(self, opened: OpenSet) -> None:
@@ -342,5 +396,6 @@ class Node:
 
 
 async def _within(scope: trio.CancelScope, work: Callable[[], Awaitable[None]]) -> None:
+    """Run `work` until it ends, or until the scope is cancelled."""
     with scope:
         await work()

@@ -49,20 +49,28 @@ class Stale(TryAgain):
 
 @dataclass
 class Step:
+    """One change of a set, on the host that runs its writer. `serial` is that of the layout which the caller has seen."""
+
     node: Node
     opened: OpenSet
     serial: int
 
     def check(self, layout: Layout) -> Layout:
-        """Raises Stale."""
+        """Return the layout if it has the expected serial. Raises Stale otherwise."""
         if layout.serial != self.serial:
             raise Stale
         return layout
 
     async def change(self, change: Change, volume: Volume | None = None) -> Volume:
-        """Take the write lock, and change the layout."""
-        volume = volume or await self.node.claim(self.opened)
-        await volume.change(lambda layout: replace(change(self.check(layout)), serial=self.serial + 1))
+        """Take the write lock, apply `change` to the layout, and raise its serial. Return the volume. Raises Stale."""
+
+        def changed(layout: Layout) -> Layout:
+            self.check(layout)
+            return replace(change(layout), serial=self.serial + 1)
+
+        if volume is None:
+            volume = await self.node.claim(self.opened)
+        await volume.change(changed)
         self.serial += 1
         return volume
 
@@ -71,6 +79,8 @@ class Step:
 
 
 async def _change(step: Step, call: ring.ChangeRingDisk) -> None:
+    """Replace a disk's record, such as its name or holder, if it is still as the caller has seen it."""
+
     def changed(layout: Layout) -> Layout:
         entry = step.check(layout).as_seen(call.seen)
         if (call.disk.disk_id, call.disk.size_bytes) != (entry.disk.disk_id, entry.disk.size_bytes):
@@ -82,10 +92,13 @@ async def _change(step: Step, call: ring.ChangeRingDisk) -> None:
 
 
 def _is_takeover(call: object) -> bool:
+    """Tell whether a call takes a disk away from its holder."""
     return isinstance(call, ring.ChangeRingDisk) and call.seen.holder not in ("", call.disk.holder)
 
 
 async def _grow(step: Step, call: ring.GrowRingDisk) -> None:
+    """Enlarge a disk to the call's size. One that is larger already stays as it is."""
+
     def grown(layout: Layout) -> Layout:
         entry = layout.get(call.seen.disk_id)
         layout.as_seen(replace(call.seen, size_bytes=entry.disk.size_bytes))
@@ -96,8 +109,11 @@ async def _grow(step: Step, call: ring.GrowRingDisk) -> None:
 
 
 async def _snapshot(step: Step, call: ring.SnapshotRingDisk) -> None:
+    """Freeze a disk's top layer as a snapshot, unless an earlier attempt has done so."""
+
     def frozen(layout: Layout) -> Layout:
-        if (found := layout.find(call.snapshot.disk_id)) is not None:
+        found = layout.find(call.snapshot.disk_id)
+        if found is not None:
             if found.disk.uuid != call.snapshot.uuid:
                 raise TryAgain(f"storage ring has a disk {call.snapshot.disk_id} already")
             return layout
@@ -107,6 +123,8 @@ async def _snapshot(step: Step, call: ring.SnapshotRingDisk) -> None:
 
 
 async def _track(step: Step, call: ring.TrackRingDisk) -> None:
+    """Begin to track a disk's changed blocks for incremental backups, unless that is on already."""
+
     def tracked(layout: Layout) -> Layout:
         entry = layout.as_seen(call.seen)
         return layout.with_entry(replace(entry, tracking=entry.tracking or Tracking()))
@@ -115,6 +133,7 @@ async def _track(step: Step, call: ring.TrackRingDisk) -> None:
 
 
 async def _revert(step: Step, call: ring.RevertRingDisk) -> None:
+    """Give a disk a snapshot's content and size: as a new layer above it, or by copying it from another set."""
     group, kept = await step.node.get(call.snapshot.disk_id)
     disk = replace(call.seen, size_bytes=kept.disk.size_bytes)
 
@@ -129,16 +148,23 @@ async def _revert(step: Step, call: ring.RevertRingDisk) -> None:
 
 
 async def _replace(step: Step, call: ring.ReplaceRingDisk) -> None:
-    """The content is copied, so the disk keeps its copies and its snapshots, and changes in one step."""
+    """Give a disk the content, uuid and size of another, unless an earlier attempt has done so.
+
+    The content is copied, so the disk keeps its copies and its snapshots, and changes in one step.
+    """
     group, other = await step.node.get(call.by_disk_id)
-    old = step.check((await step.node.claim(step.opened)).layout).get(call.disk_id).disk
+    volume = await step.node.claim(step.opened)
+    old = step.check(volume.layout).get(call.disk_id).disk
     if old.uuid != other.disk.uuid:
         disk = replace(old, uuid=other.disk.uuid, size_bytes=other.disk.size_bytes, unfinished=other.disk.unfinished)
         await _take_content(step, call.seen or old, disk, group, other)
 
 
 async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source: LayoutEntry) -> None:
-    """Fill a spare layer from another set, and make it the disk."""
+    """Copy `source` from the set `group` into a spare layer, and make that layer the content of `disk`.
+
+    The disk must still be as `seen`, and the other set unchanged. After an error the spare is dropped.
+    """
     node = step.node
     volume = await step.change(Layout.with_spare)
     spare = volume.layout.spare
@@ -147,32 +173,39 @@ async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source
         layout.as_seen(seen)
         return replace(layout.with_entry(LayoutEntry(disk, spare)), spare=0)
 
+    def without_spare(layout: Layout) -> Layout:
+        return replace(layout, spare=0) if layout.spare == spare else layout
+
     try:
         with closing(Export(node, Opening(group.id, source.disk.uuid))) as export:
             await _fill(volume, spare, export, disk.size_bytes, node.machine.geometry)
-        if (await node.get(source.disk.disk_id))[0].record.layout.serial != group.record.layout.serial:
+        group_now, _ = await node.get(source.disk.disk_id)
+        if group_now.record.layout.serial != group.record.layout.serial:
             raise TryAgain(f"disk {source.disk.name} was changed while it was copied")
         await step.change(switched, volume)
     except HypervisorError:
         with suppress(HypervisorError):
-            await volume.change(lambda layout: replace(layout, spare=0) if layout.spare == spare else layout)
+            await volume.change(without_spare)
         raise
 
 
 async def _with_timeout(reading: Awaitable[T]) -> T:
+    """Return the result of a read from the disk that is being copied. Raises Unreachable after TOOL_S_MAX."""
     with trio.move_on_after(TOOL_S_MAX):
         return await reading
     raise Unreachable("too few copies of the disk that is to be copied answer")
 
 
 async def _fill(volume: Volume, spare: int, source: Export, size_bytes: int, geometry: Geometry) -> None:
+    """Copy a disk's data into a spare layer, without its holes and zeros. Raises Stale, and Refused if the ring is full."""
     offset = 0
     while offset < size_bytes:
         end = min(offset + _SCAN_BYTES, size_bytes)
         found = await _with_timeout(source.next_data(offset, end))
         first, offset = found or (end, end)
         for start in range(first, offset, geometry.page_bytes):
-            data = bytes(await _with_timeout(source.read(start, min(geometry.page_bytes, offset - start))))
+            length = min(geometry.page_bytes, offset - start)
+            data = bytes(await _with_timeout(source.read(start, length)))
             await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)
             if volume.is_over or volume.layout.spare != spare:
                 raise Stale
@@ -193,14 +226,14 @@ class Rename(Call[None]):
 
 
 async def _rename(step: Step, call: Rename) -> None:
+    """Give a disk another id, also in its snapshots. With `is_gone`, the disk is dropped and only they change."""
+
     def renamed(entry: LayoutEntry) -> LayoutEntry:
         if entry.disk.snapshot_of == call.disk_id:
             return replace(entry, disk=replace(entry.disk, snapshot_of=call.new_id))
-        return (
-            replace(entry, disk=replace(entry.disk, disk_id=call.new_id))
-            if entry.disk.disk_id == call.disk_id
-            else entry
-        )
+        if entry.disk.disk_id == call.disk_id:
+            return replace(entry, disk=replace(entry.disk, disk_id=call.new_id))
+        return entry
 
     def changed(layout: Layout) -> Layout:
         layout = layout.without(call.disk_id) if call.is_gone else layout
@@ -210,16 +243,19 @@ async def _rename(step: Step, call: Rename) -> None:
 
 
 async def _delete(step: Step, call: ring.DeleteRingDisk) -> None:
+    """Remove a disk or snapshot from its set. With the last one, the set is deleted."""
+
     def without(layout: Layout) -> Layout:
         if call.seen is not None:
             layout.as_seen(call.seen)
         return layout.without(call.disk_id)
 
     def deleted(record: Record) -> Record:
-        if not record.is_deleted and (
-            without(step.check(record.layout)).entries or record.layout.holder not in ("", step.node.host)
-        ):
-            raise Stale
+        if not record.is_deleted:
+            remaining = without(step.check(record.layout)).entries
+            is_held_elsewhere = record.layout.holder not in ("", step.node.host)
+            if remaining or is_held_elsewhere:
+                raise Stale
         return record.deleted()
 
     if len(step.opened.writer.record.layout.entries) > 1:
@@ -230,6 +266,10 @@ async def _delete(step: Step, call: ring.DeleteRingDisk) -> None:
 
 
 async def _replace_copy(step: Step, call: ring.ReplaceCopy) -> None:
+    """Record that the copy in store `old` is to move to store `new`. The writer then fills that one, and swaps them.
+
+    If both are the same store, a replacement that has begun is called off.
+    """
     zones = {store.sr: store.zone for store in step.node.config.stores}
 
     def begun(record: Record) -> Record:
@@ -243,7 +283,8 @@ async def _replace_copy(step: Step, call: ring.ReplaceCopy) -> None:
             if call.new in record.members:
                 return record
             raise WrongState("the disk has no copy on that storage")
-        if call.new not in zones or zones[call.new] in (zones.get(each) for each in record.members if each != call.old):
+        kept_zones = [zones.get(member) for member in record.members if member != call.old]
+        if call.new not in zones or zones[call.new] in kept_zones:
             raise Refused("the disk's copies must be on known storage, in three zones")
         return record.with_stores(record.members, call.new, call.old)
 
@@ -251,15 +292,17 @@ async def _replace_copy(step: Step, call: ring.ReplaceCopy) -> None:
 
 
 async def _scrub(step: Step, call: ring.ScrubRingDisk) -> None:
+    """Begin a scrub of the set, without waiting for its end."""
     step.opened.writer.scrubber.scrub()
 
 
 async def _rewrite_lost(step: Step, call: ring.RewriteLostSectors) -> None:
+    """Write the call's data, or zeros, to those sectors of a range that no copy has. Raises Refused for a snapshot."""
     volume = await step.node.claim(step.opened)
     disk = step.check(volume.layout).get(call.disk_id).disk
     if disk.snapshot_of:
         raise Refused(f"{disk.name} is a snapshot, which cannot be written; delete it instead")
-    is_aligned = not (call.offset | call.length) % SECTOR_BYTES
+    is_aligned = (call.offset | call.length) % SECTOR_BYTES == 0
     is_inside = 0 <= call.offset < call.offset + call.length <= disk.size_bytes
     has_data = call.data is None or len(call.data) == call.length
     if not (is_aligned and is_inside and has_data and call.length <= ring.REWRITE_BYTES_MAX):
@@ -285,44 +328,56 @@ _STEPS: Final[Mapping[type[Call[None]], Callable[[Step, Any], Awaitable[None]]]]
 
 
 async def _run_here(node: Node, group: Group, serial: int, call: Call[None]) -> None:
+    """Run a call's step with this host's writer of the set, which is opened if needed."""
     async with node.using(node.open(group.id, group.record)) as opened:
         await _STEPS[type(call)](Step(node, opened, serial), call)
 
 
 async def forwarded(node: Node, call: Forwarded) -> None:
+    """Run a step that another host has sent here. Raises Stale if the set's serial is no longer the one that it saw."""
     kind = next((kind for kind in _STEPS if kind.__name__ == call.name), None)
     if kind is None:
         raise Refused(f"host {node.name} runs an earlier version of Ringstead, which lacks {call.name}; upgrade it")
-    group = (await node.refresh()).groups.get(call.group)
+    catalog = await node.refresh()
+    group = catalog.groups.get(call.group)
     if group is None or group.record.layout.serial != call.serial:
         raise Stale
     await _run_here(node, group, call.serial, unpack(call.fields, kind))
 
 
 async def _route(node: Node, group: Group, call: Call[None]) -> None:
-    serial, home = group.record.layout.serial, node.home(group)
+    """Run a step on the set's home, which may be this host. A takeover runs here if the holder does not do it."""
+    serial = group.record.layout.serial
+    home = node.home(group)
     if isinstance(call, ring.ReplaceCopy | ring.ScrubRingDisk):  # any writer will do
         home = group.writer or node.host
     if home == node.host:
         await _run_here(node, group, serial, call)
         return
     message = Forwarded(type(call).__name__, pack(call), group.id, serial)
-    if not _is_takeover(call):
-        try:
-            await node.peer(home).call(message, 3 * HANDOVER_S_MAX)
-        except trio.TooSlowError:
-            raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer") from None
+    if _is_takeover(call):
+        if not await _hand_over(node, home, message):
+            await _run_here(node, group, serial, call)
         return
+    try:
+        await node.peer(home).call(message, 3 * HANDOVER_S_MAX)
+    except trio.TooSlowError:
+        raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer") from None
+
+
+async def _hand_over(node: Node, holder: str, message: Forwarded) -> bool:
+    """Ask a disk's holder to give it up in order. Return False if it fails, or does not answer in HANDOVER_S_MAX."""
     with suppress(HypervisorError, trio.TooSlowError):
-        peer, silent_s = node.peer(home), node.witness.report(trio.current_time()).silent_s.get(home, 0.0)
+        peer = node.peer(holder)
+        silent_s = node.witness.report(trio.current_time()).silent_s.get(holder, 0.0)
         if peer.is_silent and silent_s < FAILOVER_AFTER_S_MIN:  # a failover would wait for each disk in turn
             with trio.move_on_after(_REFRESH_S_MAX):  # it may just have restarted
                 await peer.refresh()
         with trio.move_on_after(HANDOVER_S_MAX):
             if not peer.is_silent:
                 await peer.call(message)
-                return
-    await _run_here(node, group, serial, call)
+                return True
+    return False
 
 
 async def perform(node: Node, disk_id: str, call: Call[None]) -> None:
@@ -343,10 +398,11 @@ async def perform(node: Node, disk_id: str, call: Call[None]) -> None:
 
 
 async def create(node: Node, call: ring.CreateRingDisk) -> None:
-    """The set begins without a disk, so that one which never gets a majority hides nothing.
+    """Create an unfinished disk in a new replica set.
 
-    Of two creations with one id, at least one sees the other afterwards, and gives up. One that sees no other raises its
-    layout's serial, so that no later call takes the other set for the disk.
+    The set begins without a disk, so that one which never gets a majority hides nothing. Of two creations with one id, at
+    least one sees the other afterwards, and gives up. One that sees no other raises its layout's serial, so that no later
+    call takes the other set for the disk.
     """
     disk = replace(call.disk, unfinished=True)
     try:
@@ -356,9 +412,10 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
         if error.code != ring.UNLISTED or not call.is_new:
             raise
         disk = replace(disk, epoch=disk.epoch + 1)  # so that it beats an unused disk of an earlier attempt
-    stores = (
-        checked_stores(node.config, disk.copies) if disk.copies else choose_stores(node.config, node.catalog, node.host)
-    )
+    if disk.copies:
+        stores = checked_stores(node.config, disk.copies)
+    else:
+        stores = choose_stores(node.config, node.catalog, node.host)
     if len(node.catalog.answering.intersection(stores)) < COPIES - 1:
         raise NextSr(f"too few of the hosts that are to have disk {disk.name} answer")
     group = f"{node.machine.random.getrandbits(128):032x}"
@@ -372,46 +429,62 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
         is_in_use = record.layout.serial > 0 or record.write_lock is not None
         return record if is_in_use else replace(record, layout=replace(record.layout, serial=1))
 
-    async with node.using(node.open(group, Record(stores, created_s=node.machine.now_s()), founds=True)) as opened:
+    first_record = Record(stores, created_s=node.machine.now_s())
+    async with node.using(node.open(group, first_record, founds=True)) as opened:
         await opened.writer.change(begun)
-        if any(each.id != group for each in (await node.refresh()).claimants.get(disk.disk_id, ())):
+        catalog = await node.refresh()
+        if any(each.id != group for each in catalog.claimants.get(disk.disk_id, ())):
             await opened.writer.change(Record.deleted)
             raise TryAgain(f"disk {disk.name} is being created through another host")
         await opened.writer.change(confirmed)
 
 
 async def snapshot(node: Node, call: ring.SnapshotRingDisk) -> None:
-    (group, _), found = await node.get(call.seen.disk_id), node.catalog.find(call.snapshot.disk_id)
+    """Take a snapshot of a disk. Raises TryAgain if another set has a disk with the snapshot's id."""
+    group, _ = await node.get(call.seen.disk_id)
+    found = node.catalog.find(call.snapshot.disk_id)
     if found is not None and found[0].id != group.id:
         raise TryAgain(f"storage ring has a disk {call.snapshot.disk_id} already")
     await perform(node, call.seen.disk_id, call)
 
 
 async def replace_disk(node: Node, call: ring.ReplaceRingDisk) -> None:
+    """Put the disk `by_disk_id` in the place of `disk_id`. It can be repeated.
+
+    If `disk_id` exists, it gets the other's content, and the other is deleted. Otherwise the other just gets its id.
+    """
     if await node.find(call.by_disk_id) is None:
         await node.get(call.disk_id)
         return
-    if exists := node.catalog.find(call.disk_id) is not None:
+    exists = node.catalog.find(call.disk_id) is not None
+    if exists:
         await perform(node, call.disk_id, call)
     await perform(node, call.by_disk_id, Rename(call.by_disk_id, call.disk_id, is_gone=exists))
 
 
 async def delete(node: Node, call: ring.DeleteRingDisk) -> None:
+    """Delete a disk or snapshot. One that is gone already is no error."""
     with suppress(Gone):
         await perform(node, call.disk_id, call)
 
 
 async def changes(node: Node, call: ring.RingChanges) -> list[int]:
-    """See `RingChanges`. Listings lack the tracking, so a writer reads it."""
+    """Return the blocks that were written between two snapshots, for an incremental backup. Raises Refused if unknown.
+
+    Listings lack the tracking, so a writer reads it.
+    """
     group, _ = await node.get(call.newer)
-    if (home := node.home(group)) != node.host:
+    home = node.home(group)
+    if home != node.host:
         with suppress(trio.TooSlowError):
             return await node.peer(home).call(call)
         raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer")
     async with node.using(node.open(group.id, group.record)) as opened:
         await opened.writer.confirm()
         entry = opened.writer.record.layout.get(call.newer)
-    mark = None if entry.tracking is None or not entry.disk.snapshot_of else entry.tracking.mark(call.older)
+    mark = None
+    if entry.tracking is not None and entry.disk.snapshot_of:
+        mark = entry.tracking.mark(call.older)
     if mark is None:
         raise Refused("its changes since the last backup are not known, as after a revert or a move to other storage")
     if mark.lost:
@@ -420,7 +493,13 @@ async def changes(node: Node, call: ring.RingChanges) -> list[int]:
 
 
 async def recover(node: Node, call: ring.RecoverRingDisk) -> None:
-    if (found := (await node.refresh(silent_too=True)).entries.get(call.disk_id)) is None:
+    """Go on with a disk that has lost its majority, from its best copy, with the call's stores as the new members.
+
+    What only the lost copies had is given up.
+    """
+    catalog = await node.refresh(silent_too=True)
+    found = catalog.entries.get(call.disk_id)
+    if found is None:
         raise Gone(f"no host that answers has a copy of disk {call.disk_id}")
     group, entry = found
     if group.has_quorum:
@@ -428,8 +507,9 @@ async def recover(node: Node, call: ring.RecoverRingDisk) -> None:
     stores = checked_stores(node.config, call.stores)
     if not any(store in group.answers and group.answers[store].joined == group.joined for store in stores):
         raise Refused(f"the new copies of disk {entry.disk.name} must include the best one that is left")
-    if (opened := node.opened.get(group.id)) is not None:
+    opened = node.opened.get(group.id)
+    if opened is not None:
         node.close(opened)
     known = replace(group.record.with_stores(stores), version=max(1, group.record.version))
     async with node.using(node.open(group.id, known, founds=True)) as opened:
-        await opened.writer.change(lambda record: record)
+        await opened.writer.change(lambda record: record)  # this waits for the election

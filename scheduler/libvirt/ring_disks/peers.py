@@ -1,4 +1,8 @@
-"""Following the listings of the other hosts."""
+"""Following the listings of the other hosts.
+
+Each host keeps one call open at every other, which returns when that one's listing changes. Meanwhile it gets heartbeats.
+So the same call keeps the catalog up to date, and shows which hosts are silent.
+"""
 
 from __future__ import annotations
 
@@ -36,26 +40,32 @@ class Network(Protocol):
     """The other hosts' disk services, by their addresses."""
 
     async def call(self, name: str, address: str, call: Call[A], heartbeat: Progress) -> A:
-        """Raises HypervisorError."""
+        """Send a call to the host at an address, and return its answer. Raises HypervisorError."""
         ...
 
     async def connect(self, address: str) -> Pipe:
-        """To its copies. An empty address stands for this host. Raises OSError."""
+        """Return a pipe to the copies at an address. An empty one stands for this host. Raises OSError."""
         ...
 
 
 class Peer:
+    """Another host's disk service, with its latest listing."""
+
     def __init__(self, host: str, name: str, address: str, network: Network, changed: Callable[[], None]) -> None:
-        """`changed` is called when `listing` has."""
-        self.host, self.name, self.address = host, name, address
-        self._network, self._changed = network, changed
+        """Begin without a listing. `changed` is called whenever `listing` changes."""
+        self.host = host
+        self.name = name
+        self.address = address
+        self._network = network
+        self._changed = changed
         self.listing: Listing | None = None
         """None while it does not answer."""
         self.is_silent = False
         """Whether the last attempt to reach it has failed."""
         self._pipes: WeakKeyDictionary[Pipe, int] = WeakKeyDictionary()
         """Each with the run of the service that it leads to."""
-        self.scope, self._waiting = trio.CancelScope(), trio.CancelScope()
+        self.scope = trio.CancelScope()
+        self._waiting = trio.CancelScope()
 
     async def connect(self) -> Pipe:
         """Connect to the peer's copies. Raises OSError."""
@@ -65,18 +75,24 @@ class Peer:
         return pipe
 
     def _close_dead_pipes(self, run: int) -> None:
-        """A host that has lost power closes no connection, and a writer that needs its copy would wait for long."""
-        for pipe in [pipe for pipe, made_in in self._pipes.items() if made_in != run]:
+        """Close the pipes that lead to another run of the peer's service than this one.
+
+        A host that has lost power closes no connection, and a writer that needs its copy would wait for long.
+        """
+        dead = [pipe for pipe, made_in in self._pipes.items() if made_in != run]
+        for pipe in dead:
             del self._pipes[pipe]
             pipe.close()
 
     async def call(self, call: Call[A], silence_s: float = SILENCE_S) -> A:
-        """Raises HypervisorError, and TooSlowError if the heartbeats stop."""
-        heard_s, tick_count = trio.current_time(), 0
+        """Send a call, and return its answer. Raises HypervisorError, and TooSlowError if the heartbeats stop."""
+        heard_s = trio.current_time()
+        tick_count = 0
 
         def heard(done: float) -> None:
             nonlocal heard_s, tick_count
-            heard_s, tick_count = trio.current_time(), 0
+            heard_s = trio.current_time()
+            tick_count = 0
             silence.relative_deadline = silence_s + OVERLOAD_S_MAX
 
         async def watch() -> None:
@@ -96,7 +112,7 @@ class Peer:
         return answer
 
     async def refresh(self, wait_s: float = 0.0) -> None:
-        """Raises nothing."""
+        """Update `listing`, waiting up to `wait_s` for a change. A failure makes the peer silent. Raises nothing."""
         before = self.listing
         try:
             call = ListCopies(before.run, before.generation, wait_s, knows_removals=True) if before else ListCopies()
@@ -108,19 +124,34 @@ class Peer:
             found = None
         if found is not None and found.host != self.host:
             found = None
-        now = self.listing
-        if found is not None and now is not None and found.run == now.run and found.generation <= now.generation:
+        if found is None:
+            self._note_silence()
+        else:
+            self._note_listing(found)
+
+    def _note_silence(self) -> None:
+        """Forget the listing of a peer that has not answered, and end the call that waits for its changes."""
+        if self.listing is None and self.is_silent:
             return
-        if found is not now or not self.is_silent:
-            self.listing, self.is_silent = found, found is None
-            self._changed()
-            if found is None:
-                self._waiting.cancel()  # its heartbeats may still arrive, and nothing would try again
-            elif now is None or now.run != found.run:
-                self._close_dead_pipes(found.run)
+        self.listing = None
+        self.is_silent = True
+        self._changed()
+        self._waiting.cancel()  # its heartbeats may still arrive, and nothing would try again
+
+    def _note_listing(self, listing: Listing) -> None:
+        """Take a listing, unless one that is as new has arrived meanwhile."""
+        known = self.listing
+        is_same_run = known is not None and known.run == listing.run
+        if known is not None and is_same_run and listing.generation <= known.generation:
+            return
+        self.listing = listing
+        self.is_silent = False
+        self._changed()
+        if not is_same_run:
+            self._close_dead_pipes(listing.run)
 
     async def follow(self) -> None:
-        """Runs until `scope` is cancelled."""
+        """Keep `listing` up to date, until `scope` is cancelled."""
         with self.scope:
             while True:
                 with trio.CancelScope() as self._waiting:

@@ -29,11 +29,14 @@ _BLOCKED: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class _Sender(trio.abc.Instrument):
+    """Sends what all pipes have queued, just before the event loop waits. It also has their shared buffer for receiving."""
+
     def __init__(self) -> None:
         self.due: list[SocketPipe] = []
         self.scratch = memoryview(bytearray(_SCRATCH_BYTES))
 
     def before_io_wait(self, timeout: float) -> None:
+        """Push each pipe that has data queued. Trio calls this once in each turn of its loop."""
         while self.due:
             self.due.pop().push()
 
@@ -42,28 +45,35 @@ _SENDER: Final = trio.lowlevel.RunVar[_Sender]("sender")
 
 
 def _sender() -> _Sender:
+    """Return this event loop's sender. The first call installs it."""
     try:
         return _SENDER.get()
     except LookupError:
-        _SENDER.set(sender := _Sender())
+        sender = _Sender()
+        _SENDER.set(sender)
         trio.lowlevel.add_instrument(sender)
         return sender
 
 
 class SocketPipe:
-    """It owns the socket."""
+    """A `Pipe` on a socket, which it owns."""
 
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
         self.socket = connection
         self._is_secure = isinstance(connection, ssl.SSLSocket)
-        self._sender, self._token = _sender(), trio.lowlevel.current_trio_token()
+        self._sender = _sender()
+        self._token = trio.lowlevel.current_trio_token()
         self._unsent: deque[Buffer] = deque()
         self.unsent_bytes = 0
-        self._is_due = self._is_broken = self._is_closed = False
+        self._is_due = False
+        """Whether the sender or a task is going to send what is queued."""
+        self._is_broken = False
+        self._is_closed = False
         self._emptied = trio.lowlevel.ParkingLot()
 
     def send(self, data: Buffer) -> None:
+        """Queue data, to be sent at the end of this turn of the event loop. On a broken pipe it is dropped."""
         if not self._is_broken:
             self._unsent.append(data)
             self.unsent_bytes += len(data)
@@ -79,12 +89,14 @@ class SocketPipe:
             self._token.run_sync_soon(self._emptied.unpark_all)
 
     async def _drain(self) -> None:
+        """Keep sending as the socket takes more, until nothing is queued. Then wake those who wait in `sent`."""
         with suppress(trio.ClosedResourceError):
             while not self._try_to_send():
                 await trio.lowlevel.wait_writable(self.socket)
         self._emptied.unpark_all()
 
     def _try_to_send(self) -> bool:
+        """Send as much as the socket takes without blocking. Return False if some is left. An error breaks the pipe."""
         unsent = self._unsent
         try:
             while unsent:
@@ -104,10 +116,14 @@ class SocketPipe:
         return True
 
     def _send_record(self) -> int:
-        """After a blocked write, TLS needs the same bytes again. They stay the first in the list."""
+        """Send the first queued buffer through TLS, after joining small ones into one record. Return the bytes sent.
+
+        After a blocked write, TLS needs the same bytes again. They stay the first in the list.
+        """
         unsent = self._unsent
         if len(unsent) > 1 and len(unsent[0]) < _RECORD_BYTES:
-            pieces, room = [], _RECORD_BYTES
+            pieces = []
+            room = _RECORD_BYTES
             while unsent and room:
                 piece = memoryview(unsent.popleft())
                 if len(piece) > room:
@@ -118,7 +134,9 @@ class SocketPipe:
         return self.socket.send(unsent[0])
 
     def _break(self) -> None:
-        self._is_broken, self.unsent_bytes = True, 0
+        """Drop all that is queued, and all that is sent from now on."""
+        self._is_broken = True
+        self.unsent_bytes = 0
         self._unsent.clear()
 
     async def sent(self) -> None:
@@ -127,10 +145,14 @@ class SocketPipe:
             await self._emptied.park()
 
     async def receive(self, start: Buffer, size_bytes: int) -> Buffer:
-        """See `Pipe.receive`. It always gives other tasks a turn."""
+        """Return `start` followed by what arrives next: at least `size_bytes` in all. Raises OSError at the end.
+
+        It always gives other tasks a turn.
+        """
         if size_bytes > _SCRATCH_BYTES // 4:
             return await self.receive_exactly(size_bytes, start)
-        scratch, data = self._sender.scratch, bytes(start)
+        scratch = self._sender.scratch
+        data = bytes(start)
         while True:
             await self._readable()
             data += scratch[: self._receive_into(scratch)]
@@ -138,8 +160,9 @@ class SocketPipe:
                 return data
 
     async def receive_exactly(self, size_bytes: int, start: Buffer = b"") -> bytearray:
-        """Receive without reading ahead."""
-        whole, count = bytearray(size_bytes), len(start)
+        """Return `start` followed by what arrives next: exactly `size_bytes` in all. It does not read ahead."""
+        whole = bytearray(size_bytes)
+        count = len(start)
         whole[:count] = start
         with memoryview(whole) as view:
             while count < size_bytes:
@@ -148,6 +171,7 @@ class SocketPipe:
         return whole
 
     async def _readable(self) -> None:
+        """Wait until there may be something to receive. Raises OSError if this end has closed the pipe."""
         try:
             if self._is_secure and self.socket.pending():  # type: ignore[attr-defined]
                 await trio.lowlevel.checkpoint()
@@ -159,6 +183,7 @@ class SocketPipe:
             raise OSError(errno.ECONNABORTED, "the connection was closed")
 
     def _receive_into(self, view: memoryview) -> int:
+        """Receive what has arrived into a buffer, without blocking, and return its length. Raises OSError at the end."""
         count = 0
         try:
             while received := self.socket.recv_into(view[count:]):
@@ -172,7 +197,7 @@ class SocketPipe:
         return count
 
     def require_open(self) -> None:
-        """Raises OSError if either end has closed the connection, even while data is left to read."""
+        """Raise OSError if either end has closed the connection, even while data is left to read."""
         poll = select.poll()
         if not self._is_closed:
             poll.register(self.socket, select.POLLHUP)
@@ -180,6 +205,7 @@ class SocketPipe:
             raise OSError(errno.ECONNRESET, "the connection was closed")
 
     def close(self) -> None:
+        """Close the socket, drop what is queued, and wake all who wait. Later calls do nothing."""
         if not self._is_closed:
             self._is_closed = True
             self._break()

@@ -57,15 +57,19 @@ class StoppedHosts:
 
 
 class Service:
-    """The disk service, an `Answering`."""
+    """Answers the agent, the other hosts and NBD clients with one `Node`. It is an `Answering`."""
 
     def __init__(self, settings: DiskServiceSettings, access: Access, nursery: trio.Nursery) -> None:
-        self.name, self.access, self._settings = settings.name, access, settings
+        self.name = settings.name
+        self.access = access
+        self._settings = settings
         self._config_file = settings.folder / ring.FOLDER / ring.CONFIG_FILE
         self._configuring = trio.Lock()
         self._clients: dict[nbd.Connection, trio.CancelScope] = {}
         self.sockets = Sockets(access, lambda sr: self.node.stores.get(sr))
-        boot = boot_id() + (settings.boot_file.read_text() if settings.boot_file else "")
+        boot = boot_id()
+        if settings.boot_file:
+            boot += settings.boot_file.read_text()
         blocking = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
         soon = partial(_call_soon, trio.lowlevel.current_trio_token())
         folder = partial(StoreFolder, settings.folder / ring.FOLDER)
@@ -73,7 +77,8 @@ class Service:
         self.node: Node = Node(self.name, machine, nursery)
         self._stopped_file = settings.folder / ring.FOLDER / "stopped"
         with suppress(HypervisorError, OSError):
-            if stored := read_record(self._stopped_file, StoppedHosts):
+            stored = read_record(self._stopped_file, StoppedHosts)
+            if stored is not None:
                 self.node.witness.stopped = stored.runs
         own = {
             ring.Configure: self._configure,
@@ -85,49 +90,56 @@ class Service:
         self.answer_peer = partial(self.sockets.accept, partial(answer, self, _for_channels(handlers.FOR_PEERS)))
 
     def error_of(self, error: OSError) -> HypervisorError:
+        """Return the error that a caller gets for an OSError of this service."""
         return Refused(f"the disk service of host {self.name}: {error.strerror or error}")
 
     def changed(self) -> None:
-        """See `Answering`. The node notices its own changes."""
+        """Do nothing after a call that has changed something. The node notices its own changes."""
 
     async def _configure(self, node: Node, call: ring.Configure) -> None:
+        """Apply the agent's configuration, and store it for the next start."""
         async with self._configuring:
             await handlers.configure(node, call)
             await trio.to_thread.run_sync(self._store_config, call)
 
     def _store_config(self, call: ring.Configure) -> None:
+        """Write the configuration to its file, unless it is there already. Blocks."""
         if read_record(self._config_file, ring.Configure) != call:
             write_record(self._config_file, call)
 
     async def _export(self, node: Node, call: ring.ExportRingDisk) -> ring.Export:
+        """Return the NBD socket and the signed name by which a guest or a tool opens a disk."""
         group, entry = await node.get(call.disk_id)
         name = export_name(Opening(group.id, entry.disk.uuid, call.server_id), self.access.key)
         return ring.Export(str(self._settings.nbd_socket), name)
 
     async def _reconnect(self, node: Node, call: ring.Reconnect) -> None:
+        """Disconnect the NBD clients that know another size of a disk, so that they connect again and learn the new one."""
         _, entry = await node.get(call.disk_id)
         for client, scope in self._clients.items():
             export = client.export
-            if (
-                export is not None
-                and export.opening.uuid == entry.disk.uuid
-                and export.size_bytes != entry.disk.size_bytes
-            ):
+            if export is None or export.opening.uuid != entry.disk.uuid:
+                continue
+            if export.size_bytes != entry.disk.size_bytes:
                 scope.cancel()
 
     async def _fail_requests(self, node: Node, call: ring.FailRequests) -> None:
+        """Fail the requests that one server's guest has in flight on its disks, and its new ones for a while."""
         for client in self._clients:
             if client.export is not None and client.export.opening.server_id == call.server_id:
                 client.fail_requests(call.for_s)
 
     async def _open(self, name: str) -> Export:
-        if (opening := opening_of(name, self.access.key)) is None:
+        """Return the export that an NBD client has named. Raises Refused unless the name is signed, and HypervisorError."""
+        opening = opening_of(name, self.access.key)
+        if opening is None:
             raise Refused("there is no such export")
         export = Export(self.node, opening)
         await export.begin()
         return export
 
     async def answer_nbd(self, stream: trio.SocketStream) -> None:
+        """Serve one NBD client until it leaves. An error in it is only logged."""
         connection = socket.socket(fileno=stream.socket.detach())
         enlarge_buffers(connection)
         client = nbd.Connection(SocketPipe(connection), self._open)
@@ -146,14 +158,17 @@ class Service:
             await self.node.changed.until(lambda: self.node.witness.stopped != stored)  # noqa: B023
 
     async def _store_stopped_hosts(self) -> dict[str, int]:
-        """A full disk must not end the service. The other hosts know of the stops too."""
+        """Write to a file which hosts have stopped in order, and return them.
+
+        Errors are ignored: a full disk must not end the service, and the other hosts know of the stops too.
+        """
         runs = dict(self.node.witness.stopped)
         with suppress(HypervisorError, OSError):
             await self.node.machine.blocking(partial(write_record, self._stopped_file, StoppedHosts(runs)))
         return runs
 
     async def _announce_stop(self) -> None:
-        """So that this host's servers are not restarted elsewhere."""
+        """Tell all peers that this service stops in order, so that this host's servers are not restarted elsewhere."""
 
         async def tell(peer: Peer) -> None:
             with suppress(HypervisorError, trio.TooSlowError):
@@ -167,7 +182,10 @@ class Service:
                     nursery.start_soon(tell, peer)
 
     def close_writers_soon(self) -> None:
-        """A change that waits for its copies cannot be cancelled. Only the end of its writer ends it."""
+        """Have all writers closed in STOP_S_MAX, so that the service's end cannot hang.
+
+        A change that waits for its copies cannot be cancelled. Only the end of its writer ends it.
+        """
 
         async def close() -> None:
             await trio.sleep(STOP_S_MAX)
@@ -195,6 +213,7 @@ class Service:
 
 
 def _call_soon(token: trio.lowlevel.TrioToken, function: Callable[[], None]) -> None:
+    """Have the event loop run a function, from any thread. After the loop's end, nothing happens."""
     with suppress(trio.RunFinishedError):
         token.run_sync_soon(function)
 
@@ -202,6 +221,8 @@ def _call_soon(token: trio.lowlevel.TrioToken, function: Callable[[], None]) -> 
 def _for_channels(
     table: handlers.Handlers,
 ) -> Mapping[type[Call[Any]], Callable[[Service, Any, Channel], Awaitable[Any]]]:
+    """Adapt handlers that take a node to the form that `answer` calls, with a service and a channel."""
+
     async def handle(service: Service, call: Call[Any], channel: Channel) -> Any:
         channel.progress(0.0)  # so that heartbeats reach the caller
         return await table[type(call)](service.node, call)
@@ -211,6 +232,7 @@ def _for_channels(
 
 @contextmanager
 def _locked_folder(settings: DiskServiceSettings) -> Iterator[None]:
+    """Create the service's folder, and lock it for the block. Raises Refused if another disk service has it."""
     folder = settings.folder / ring.FOLDER
     folder.mkdir(0o700, parents=True, exist_ok=True)
     with (folder / "lock").open("a") as lock:
@@ -222,10 +244,15 @@ def _locked_folder(settings: DiskServiceSettings) -> Iterator[None]:
 
 
 async def _listen_for_qemu(settings: DiskServiceSettings) -> trio.SocketListener:
-    """Where the host's folder has QEMU's group, only that may connect. An export's name is a secret in any case."""
+    """Listen at the NBD socket, and return the listener.
+
+    Where the host's folder has QEMU's group, only that may connect. An export's name is a secret in any case.
+    """
     settings.nbd_socket.parent.mkdir(parents=True, exist_ok=True)
-    listener, about = await listen_at(settings.nbd_socket), settings.folder.stat()
-    if has_group := about.st_mode & stat.S_ISGID:
+    listener = await listen_at(settings.nbd_socket)
+    about = settings.folder.stat()
+    has_group = about.st_mode & stat.S_ISGID
+    if has_group:
         os.chown(settings.nbd_socket, -1, about.st_gid)
     settings.nbd_socket.chmod(0o660 if has_group else 0o666)
     return listener
@@ -234,7 +261,7 @@ async def _listen_for_qemu(settings: DiskServiceSettings) -> trio.SocketListener
 async def serve(
     settings: DiskServiceSettings, access: Access, *, task_status: trio.TaskStatus[Service] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Run until cancelled; started once it listens. Raises OSError and Refused if it cannot begin."""
+    """Run the disk service until cancelled. It is started once it listens. Raises OSError and Refused if it cannot begin."""
     sys.setswitchinterval(SWITCH_S)
     with _locked_folder(settings):
         host, port = split_address(settings.listen)
@@ -255,7 +282,7 @@ async def serve(
 
 
 async def _run_shielded(*, task_status: trio.TaskStatus[trio.Nursery]) -> None:
-    """A nursery for the writers, which must outlast the service's cancellation in order to end properly."""
+    """Provide a shielded nursery for the writers, which must outlast the service's cancellation in order to end properly."""
     async with trio.open_nursery() as nursery:
         nursery.cancel_scope.shield = True
         task_status.started(nursery)
@@ -268,6 +295,7 @@ async def _run(
     for_qemu: trio.SocketListener,
     task_status: trio.TaskStatus[Service],
 ) -> None:
+    """Answer the agent and NBD clients, and do the upkeep, until cancelled. Then end the service in order."""
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(service.keep_stopped_hosts_stored)

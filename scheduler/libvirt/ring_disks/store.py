@@ -23,7 +23,7 @@ _LOCK_S_MAX: Final = 1.0
 
 
 class LocalStore:
-    """It answers nothing until `check` has read it."""
+    """The loaded copies of one of this host's storage directories. It answers nothing until `check` has read it."""
 
     def __init__(
         self, sr: str, folder: Folder, boot: str, random: Random, geometry: Geometry, changed: Callable[[], None]
@@ -35,7 +35,8 @@ class LocalStore:
         self.room = Room(folder, geometry, changed)
         self._context = StoreContext(sr, boot, random, geometry, self.room, changed)
         self.problem = "it has not been read yet"
-        self.was_checked = self._is_retired = False
+        self.was_checked = False
+        self._is_retired = False
         self._lock = threading.Lock()
         self._copies: dict[str, Copy] = {}
         self._unreadable: dict[str, Status] = {}
@@ -45,7 +46,8 @@ class LocalStore:
     @property
     def statuses(self) -> list[Status]:
         """The statuses of all copies, each once. Does not block."""
-        unreadable, copies = self._unreadable.copy(), self._copies.copy()
+        unreadable = self._unreadable.copy()
+        copies = self._copies.copy()
         others = (status for group, status in unreadable.items() if group not in copies)
         return [*(copy.status for copy in copies.values()), *others]
 
@@ -64,12 +66,14 @@ class LocalStore:
             self.room.maintain()
 
     def _set_problem(self, problem: str) -> None:
+        """Set why the store cannot be used, or "" if it can, and report a change. A retired store keeps its problem."""
         if problem != self.problem and not self._is_retired:
             self.problem = problem
             self.was_checked = True
             self._changed()
 
     def _read_copies(self, groups: set[str]) -> None:
+        """Match the loaded copies to the directory's sets: drop those that are gone or replaced, and load the others."""
         for group, copy in list(self._copies.items()):
             if group not in groups or not _has_same_files(copy):
                 self._were_away.add(group)
@@ -80,12 +84,14 @@ class LocalStore:
             self._try_to_open(group)
 
     def _try_to_open(self, group: str) -> None:
+        """Load a set's copy. If that fails, list it as unreadable."""
         try:
             self._open(group)
         except OSError as error:
             self._unreadable[group] = Status(self.sr, group, problem=f"it cannot be read: {error.strerror or error}")
 
     def _open(self, group: str) -> Copy:
+        """Load a set's copy from its files, or create an empty one, and return it. Raises OSError."""
         if self._is_retired:
             raise OSError(errno.ENOENT, self.problem)
         files = self._folder.open(group)
@@ -102,13 +108,16 @@ class LocalStore:
         return copy
 
     def _forget(self, copy: Copy) -> None:
+        """Unload a copy, so that it obeys no writer any more. Its files stay."""
         with copy.lock:
-            copy.is_removed, copy.session = True, None
+            copy.is_removed = True
+            copy.session = None
             copy.files.close()
         del self._copies[copy.group]
         self._changed()
 
     def _forget_all(self) -> None:
+        """Unload all copies, and note that they may have lost what was not synced."""
         self._were_away.update(self._copies)
         for copy in list(self._copies.values()):
             self._forget(copy)
@@ -116,26 +125,29 @@ class LocalStore:
     def retire(self) -> None:
         """Stop all work on its files for good, so that another object may read them."""
         with self._lock:
-            self._is_retired, self.problem = True, "its host no longer uses that directory"
+            self._is_retired = True
+            self.problem = "its host no longer uses that directory"
             self._forget_all()
 
     def status(self, group: str) -> Status:
-        """The status of that copy, or of none. Does not block."""
+        """Return the status of a set's copy, which is an empty one if there is no copy. Does not block."""
         copy = self._copies.get(group)
         return copy.status if copy is not None else self._unreadable.get(group, Status(self.sr, group))
 
     def greeting(self, group: str) -> Status:
-        """Like `status`, for a writer."""
+        """Return the status of a set's copy for a writer. Unlike `status`, it says whether the copy lacks room."""
         copy = self._copies.get(group)
         return self.status(group) if copy is None else copy.greeting()
 
     def copy(self, group: str) -> Copy:
-        """That copy, or a new and empty one. Raises OSError."""
-        if (copy := self._copies.get(group)) is not None and not copy.is_replaced:
+        """Return a set's copy. A missing one is created, and a replaced one is loaded anew. Raises OSError."""
+        copy = self._copies.get(group)
+        if copy is not None and not copy.is_replaced:
             return copy
         self._folder.check()
         with self._lock:
-            if (copy := self._copies.get(group)) is not None and copy.is_replaced:
+            copy = self._copies.get(group)
+            if copy is not None and copy.is_replaced:
                 self._were_away.add(group)
                 self._forget(copy)
             return self._copies.get(group) or self._open(group)
@@ -148,12 +160,14 @@ class LocalStore:
                 del self._unreadable[seen.group]
                 self._changed()
                 return True
-            if (copy := self._copies.get(seen.group)) is None or not _has_same_files(copy):
+            copy = self._copies.get(seen.group)
+            if copy is None or not _has_same_files(copy):
                 return False
             with copy.lock:
                 if _state(copy.status) != _state(seen):
                     return False
-                copy.is_removed, copy.session = True, None
+                copy.is_removed = True
+                copy.session = None
             self._forget(copy)
             self._folder.remove(seen.group)
         return True
@@ -161,7 +175,8 @@ class LocalStore:
     def clean_regions(self, *, everything: bool = False) -> None:
         """Store the stamps of idle regions, or of all, and sync the checksums. Raises nothing."""
         for copy in list(self._copies.values()):
-            if (copy.is_dirty or everything) and not self.problem and _has_same_files(copy):
+            is_due = copy.is_dirty or everything
+            if is_due and not self.problem and _has_same_files(copy):
                 try:
                     _clean_regions(copy, everything=everything)
                 except OSError as error:
@@ -172,6 +187,7 @@ class LocalStore:
 
 
 def _clean_regions(copy: Copy, *, everything: bool) -> None:
+    """Mark a copy's idle regions as clean, or all. Its checksums are synced first, without its lock."""
     with copy.lock:
         if copy.is_removed or not copy.is_dirty:
             return
@@ -185,13 +201,14 @@ def _clean_regions(copy: Copy, *, everything: bool) -> None:
 
 
 def _close_if_unused(copy: Copy) -> None:
+    """Close a copy's files unless a writer is connected to it."""
     with copy.lock:
         if copy.session is None:
             copy.files.close()
 
 
 def _has_same_files(copy: Copy) -> bool:
-    """Check a copy against its path. False if it must be loaded anew."""
+    """Check that a copy's path still leads to its files. Return False if it must be loaded anew."""
     if not copy.lock.acquire(timeout=_LOCK_S_MAX):
         return not copy.is_replaced
     try:
@@ -207,4 +224,6 @@ def _has_same_files(copy: Copy) -> bool:
 
 
 def _state(status: Status) -> tuple[int, int, int]:
-    return status.promised, status.joined, -1 if status.record is None else status.record.version
+    """Return what changes when a copy promises, joins or stores a record."""
+    version = -1 if status.record is None else status.record.version
+    return status.promised, status.joined, version

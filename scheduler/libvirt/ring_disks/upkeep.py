@@ -13,6 +13,7 @@ from typing import Final
 import structlog
 import trio
 
+from ringstead_common.waiting import backoff_s
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.ring_disks.catalog import Catalog, Group
 from scheduler.libvirt.ring_disks.node import ELECTION_S_MAX, Node, OpenSet
@@ -35,12 +36,16 @@ log = structlog.get_logger("scheduler.disks")
 
 
 async def maintain_store(node: Node, store: LocalStore) -> None:
-    """Maintain a store for as long as the host has it. Each store has a task of its own, since its disk may hang."""
+    """Check a store and clean its idle regions periodically, for as long as the host has it. Then retire it.
+
+    Each store has a task of its own, since its disk may hang.
+    """
     count = 0
     async with node.store_locks[store.sr]:  # until an earlier object for the same directory has let go
         while node.stores.get(store.sr) is store:
             await node.machine.blocking(store.check)
-            if (count := count + 1) % CLEAN_EVERY == 0:
+            count += 1
+            if count % CLEAN_EVERY == 0:
                 await node.machine.blocking(store.clean_regions)
             with trio.move_on_after(CHECK_EVERY_S):
                 await node.changed.until(lambda: node.stores.get(store.sr) is not store)
@@ -48,19 +53,23 @@ async def maintain_store(node: Node, store: LocalStore) -> None:
 
 
 class Upkeep:
+    """The background loop of one host, which goes through all sets of the catalog."""
+
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._retries: dict[str, tuple[float, float]] = {}
-        """By set: when to try again, and the wait that led there."""
+        self._retries: dict[str, tuple[float, int]] = {}
+        """By set: when to try again, and how many attempts have not helped."""
         self._removing: set[tuple[str, str]] = set()
         self._orphaned_since_s: dict[tuple[str, str], float] = {}
         """By store and set: since when a copy has been without a disk and without a writer."""
 
     async def run(self) -> None:
+        """In rounds, look after open writers, open those that are needed, and remove old copies. Runs until cancelled."""
         node = self._node
         while True:
             await trio.sleep(EVERY_S[0])
-            generation, catalog = node.catalog_generation, node.catalog
+            generation = node.catalog_generation
+            catalog = node.catalog
             for opened in list(node.opened.values()):
                 self._maintain_writer(opened, catalog.groups.get(opened.writer.group))
             for group in catalog.groups.values():
@@ -72,19 +81,26 @@ class Upkeep:
                 await node.changed.until(partial(self._has_news, generation))
 
     def _has_news(self, generation: int) -> bool:
+        """Tell whether another round is needed: the catalog has changed since that generation, or a writer is unused."""
         node = self._node
         return node.catalog_generation != generation or any(not each.user_count for each in node.opened.values())
 
     def _may_scrub(self, group: Group) -> bool:
+        """Tell whether a set is due for a scrub, and no writer of this host is scrubbing."""
         node = self._node
         is_due = not group.record.is_deleted and group.is_due(node.config.scrub_every_s, node.machine.now_s())
         return is_due and not any(each.writer.scrubber.is_scrubbing for each in node.opened.values())
 
     def _may_add_checksums(self, group: Group) -> bool:
-        """Idle disks take turns, so that a host does not open all of them after an upgrade."""
+        """Tell whether to open a set now in order to give it checksums.
+
+        Idle disks take turns, so that a host does not open all of them after an upgrade.
+        """
         node = self._node
-        is_wanted = node.config.checksums and group.can_get_checksums
-        return is_wanted and sum(not each.user_count for each in node.opened.values()) < _CONVERTING_MAX
+        if not (node.config.checksums and group.can_get_checksums):
+            return False
+        unused = [each for each in node.opened.values() if not each.user_count]
+        return len(unused) < _CONVERTING_MAX
 
     def _open_if_needed(self, group: Group) -> None:
         """Start a writer for a set that has none and needs one."""
@@ -100,57 +116,69 @@ class Upkeep:
         if self._responsible_host(group) != node.host:
             return
         now_s = trio.current_time()
-        due_s, waited_s = self._retries.get(group.id, (now_s, _AGAIN_S[0] / 2))
+        due_s, attempt_count = self._retries.get(group.id, (now_s, 0))
         if now_s >= due_s:
-            wait_s = min(2 * waited_s, _AGAIN_S[1])
-            self._retries[group.id] = now_s + wait_s, wait_s
+            attempt_count += 1
+            self._retries[group.id] = now_s + backoff_s(attempt_count, *_AGAIN_S), attempt_count
             opened = node.open(group.id, group.record)
             if is_empty:
                 self._start_job(opened, partial(opened.writer.change, _deleted_if_empty))
             self._maintain_writer(opened, group)
 
     def _responsible_host(self, group: Group) -> str:
-        node, holder = self._node, group.record.layout.holder
-        if holder == node.host or (holder in node.peers and node.peers[holder].listing is not None):
+        """Return the host that is to look after a set: its holder if that answers, or the first with a current copy."""
+        node = self._node
+        holder = group.record.layout.holder
+        is_answering_peer = holder in node.peers and node.peers[holder].listing is not None
+        if holder == node.host or is_answering_peer:
             return holder
         hosts = {store.sr: store.host for store in node.config.stores}
-        return min(
-            (hosts[store] for store in group.record.stores if store in hosts and group.is_current(store)),
-            default=node.host,
-        )
+        with_current_copy = [
+            hosts[store] for store in group.record.stores if store in hosts and group.is_current(store)
+        ]
+        return min(with_current_copy, default=node.host)
 
     def _maintain_writer(self, opened: OpenSet, group: Group | None) -> None:
-        node, writer, now_s = self._node, opened.writer, trio.current_time()
-        if group is not None and any(
-            group.answers.get(each, Status("", "")).writer != node.host for each in writer.current
-        ):
-            writer.ping()
-        if group is not None and self._may_scrub(group):
-            writer.scrubber.scrub()
+        """Look after one open writer: start a scrub or a merge if one is due. Once it is unused, release and close it."""
+        node = self._node
+        writer = opened.writer
+        now_s = trio.current_time()
+        if group is not None:
+            statuses = [group.answers.get(store) for store in writer.current]
+            if any(status is None or status.writer != node.host for status in statuses):
+                writer.ping()  # a copy may be gone, or obey another host
+            if self._may_scrub(group):
+                writer.scrubber.scrub()
         writer.follow_settings()
         if opened.is_busy:
             return
-        layout, has_write_lock = writer.record.layout, opened.volume is not None and not opened.volume.is_over
+        layout = writer.record.layout
+        has_write_lock = opened.volume is not None and not opened.volume.is_over
         if opened.volume is not None:
             opened.volume.restore_lost_maps()
         has_leftovers = bool(layout.merges() or (layout.spare and not has_write_lock))
+        is_making_progress = writer.is_working and (writer.is_serving or writer.is_equalizing)
         if has_leftovers and writer.is_serving and layout.holder in ("", node.host):
             self._start_job(opened, partial(self._merge, opened))
         elif opened.user_count or now_s < opened.used_s + LINGER_S:
             return
         elif has_write_lock:
             self._start_job(opened, partial(node.release, opened))
-        elif writer.waits_for_member or (writer.is_working and (writer.is_serving or writer.is_equalizing)):
+        elif writer.waits_for_member or is_making_progress:
             opened.used_s = now_s
         elif writer.is_serving or now_s > opened.used_s + ELECTION_S_MAX:
             node.close(opened)
 
     async def _merge(self, opened: OpenSet) -> None:
+        """Take a set's write lock, which drops a spare layer that was left over, and do its first possible merge."""
         async with self._node.using(opened):
-            await (await self._node.claim(opened)).merge(self._node.pace.turn)
+            volume = await self._node.claim(opened)
+            await volume.merge(self._node.pace.turn)
         self._node.listing_changed()
 
     def _start_job(self, opened: OpenSet, work: Callable[[], Awaitable[object]]) -> None:
+        """Run `work` in the background. The set counts as busy meanwhile, and for some seconds after a failure."""
+
         async def run() -> None:
             try:
                 await work()
@@ -164,26 +192,31 @@ class Upkeep:
         self._node.nursery.start_soon(run)
 
     def _remove_old_copies(self, catalog: Catalog) -> None:
-        node, now_s, before = self._node, trio.current_time(), self._orphaned_since_s
+        """Begin to delete this host's copies that no set needs, and those that a failed creation has left for long."""
+        node = self._node
+        now_s = trio.current_time()
+        before = self._orphaned_since_s
         self._orphaned_since_s = {}
         for copy in node.listing.copies:
-            key, group = (copy.store, copy.group), catalog.groups.get(copy.group)
+            key = copy.store, copy.group
+            group = catalog.groups.get(copy.group)
             if group is not None and group.is_uniform:
                 continue
             if _is_orphan(copy, group):
                 self._orphaned_since_s[key] = before.get(key, now_s)
             is_old = group is not None and may_remove(copy, group.answers)
-            if key not in self._removing and (
-                is_old or now_s > self._orphaned_since_s.get(key, now_s) + 2 * ELECTION_S_MAX
-            ):
+            is_abandoned = now_s > self._orphaned_since_s.get(key, now_s) + 2 * ELECTION_S_MAX
+            if key not in self._removing and (is_old or is_abandoned):
                 self._removing.add(key)
                 node.nursery.start_soon(self._remove, copy)
 
     async def _remove(self, copy: Status) -> None:
+        """Delete a local copy, unless it has changed since this status. A tombstone is first checked by fresh listings."""
         try:
             if copy.record is not None and copy.record.is_deleted:
                 # A listing that is a moment old may lack a new copy, which only a tombstone can end.
-                group = (await self._node.refresh()).groups.get(copy.group)
+                catalog = await self._node.refresh()
+                group = catalog.groups.get(copy.group)
                 if group is None or not may_remove(copy, group.answers):
                     return
             with suppress(OSError, KeyError):
@@ -193,10 +226,14 @@ class Upkeep:
 
 
 def _deleted_if_empty(record: Record) -> Record:
+    """Return the record's tombstone if the set has no disk, and otherwise the record."""
     return record if record.layout.entries else record.deleted()
 
 
 def _is_orphan(copy: Status, group: Group | None) -> bool:
-    """Whether a creation has left it before there was a disk. It has no data, so removing it can only cost a vote."""
+    """Tell whether a creation has left a copy before there was a disk.
+
+    It has no data, so removing it can only cost a vote.
+    """
     has_disk = group is not None and bool(group.record.version)
     return not copy.writer and not copy.stamp_sum and not copy.problem and not has_disk

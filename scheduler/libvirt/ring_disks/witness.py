@@ -28,7 +28,7 @@ def count_zones(config: RingConfig, heard: Set[str]) -> tuple[int, bool]:
 
 
 class Witness:
-    """Hosts go by their uuids, and times by one monotonic clock."""
+    """Counts how long each other host has been silent. Hosts go by their uuids, and times by one monotonic clock."""
 
     def __init__(self) -> None:
         self.stopped: dict[str, int] = {}
@@ -46,14 +46,18 @@ class Witness:
         self._silent_since_s = {host: since_s.get(host, now_s) for host in hosts if host not in heard}
         self._heard = tuple(heard)
         self._zone_count, self.hears_most = count_zones(config, heard.keys())
+        # A host that answers with another run has started again.
         self.stopped = {host: run for host, run in self.stopped.items() if heard.get(host, run) == run}
 
     def report(self, now_s: float) -> SilentHosts:
-        silent_s = {host: now_s - since_s for host, since_s in self._silent_since_s.items() if self.hears_most}
+        """Return which hosts are heard, which have stopped in order, and for how long the others have been silent."""
+        silent_s: dict[str, float] = {}
+        if self.hears_most:
+            silent_s = {host: now_s - since_s for host, since_s in self._silent_since_s.items()}
         return SilentHosts(self._zone_count, self._heard, silent_s, tuple(sorted(self.stopped)))
 
     def stop(self, now_s: float) -> None:
-        """This service ends in order, and will miss the announcements of the hosts that have not failed by now."""
+        """Count all hosts as stopped that have not failed by now. This service ends, and will miss their announcements."""
         silent_s = self.report(now_s).silent_s
         for host in (*self._heard, *self._silent_since_s):
             if silent_s.get(host, 0.0) < FAILOVER_AFTER_S_MIN:

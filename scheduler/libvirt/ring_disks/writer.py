@@ -27,6 +27,8 @@ from typing import Final
 import structlog
 import trio
 
+from ringstead_common.trio_waiting import polls
+from ringstead_common.waiting import Backoff
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.ring_disks.comparison import Purpose
 from scheduler.libvirt.ring_disks.election import Election, Start, is_full
@@ -46,8 +48,8 @@ from scheduler.libvirt.wire import pack, unpack
 
 PROBE_S: Final = 2.0
 """How often a missing copy is looked for."""
-_RETRY_S: Final = 0.02, 2.0
-"""The least and the longest wait after a failed election."""
+_RETRY_S: Final = 0.04, 2.0
+"""The first and the longest wait after a failed election."""
 _YIELD_S: Final = 0.5, 8.0
 """How long a writer lets a rival's election run. It doubles, so the rival gets through in the end."""
 _IDLE_TICKS: Final = 4
@@ -131,7 +133,7 @@ class Writer:
         """Its last established epoch, and those that it has tried since."""
         self._unreadable_since_s = math.inf
         """Since when elections have failed for a block that no copy which answers can read."""
-        self._yield_s = _YIELD_S[0]
+        self._yield_backoff = Backoff(*_YIELD_S)
 
     @property
     def is_serving(self) -> bool:
@@ -288,17 +290,17 @@ class Writer:
 
     async def run(self) -> None:
         """Hold elections and serve their epochs, until superseded or cancelled. Then end the stream. Raises nothing."""
-        retry_s = _RETRY_S[0]
+        backoff = Backoff(*_RETRY_S)
         try:
             while True:
                 has_served = await self._run_epoch()
                 if has_served is None:
                     return
                 if has_served:
-                    retry_s = _RETRY_S[0]
+                    backoff.reset()
                 else:
-                    retry_s = min(2 * retry_s, _RETRY_S[1])
-                    await trio.sleep(retry_s * (0.5 + self._context.random.random()))
+                    jitter = 0.5 + self._context.random.random()
+                    await trio.sleep(backoff.next_s() * jitter)
         finally:
             self._links = None
             self.stream.end()
@@ -440,9 +442,7 @@ class Writer:
             raise Superseded("another host looks after the copies")
         if self._has_write_lock and not all(each.is_repairing for each in rivals):
             self._epoch = max(each.promised for each in statuses)
-            yield_s = self._yield_s
-            self._yield_s = min(2 * yield_s, _YIELD_S[1])
-            await trio.sleep(yield_s)
+            await trio.sleep(self._yield_backoff.next_s())
             raise LinkFailed("another host holds an election")
 
     async def _equalize_and_join(self, election: Election, links: Links, start: Start, record: Record) -> list[Link]:
@@ -567,7 +567,7 @@ class Writer:
             link.fail(SLOW)
         await self._await_answers(links, current)
         if trio.current_time() - began_s > _YIELD_S[1]:
-            self._yield_s = _YIELD_S[0]
+            self._yield_backoff.reset()
 
     async def _await_answers(self, links: Links, current: list[Link]) -> None:
         """Let the copies answer an ended epoch's requests. They are then equal, and the next election compares nothing."""
@@ -672,10 +672,9 @@ class Writer:
                 self._publish_progress("", **others, **{learner.store: index / len(keys)})
                 await repair.repair_region(party, key)
                 self.changed.notify()  # the scrubber reports what it has found
-            while learner.store in self._failures.slow:
-                if await self._is_fast(party, learner):
+            async for _ in polls(math.inf, _TRIAL_S):
+                if learner.store not in self._failures.slow or await self._is_fast(party, learner):
                     break
-                await trio.sleep(_TRIAL_S)
             self._failures.slow.discard(learner.store)
             return True
         except Unreadable as error:

@@ -41,8 +41,12 @@ log = structlog.get_logger("scheduler.ring")
 
 
 async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
-    """Keep the ring for as long as the pool has this link. It returns at once for a pool that cannot have the ring."""
-    if (verbs := ring_verbs(link.hypervisor)) is None:
+    """Configure a pool's ring and replace copies every `every_s`, for as long as the pool has this link.
+
+    It returns at once for a pool that cannot have the ring.
+    """
+    verbs = ring_verbs(link.hypervisor)
+    if verbs is None:
         return
     keeper = _Keeper(tools, link, verbs)
 
@@ -64,9 +68,15 @@ async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
 def choose_store(
     tools: Tools, group: Group, kept: Collection[str], avoided: Collection[str], taken: Mapping[str, int]
 ) -> str:
-    """See `Choose`. A copy stays on its host if that has another store. Blocks."""
+    """Choose the store for a new copy of a disk; see `Choose` for the arguments. Blocks. Raises NoValidSr.
+
+    A copy stays on its host if that has another store.
+    """
     srs = tools.chooser.srs()
-    hosts = {host for sr in srs if sr.sr_id in group.replication.stores for host in sr.host_ids}
+    hosts: set[str] = set()
+    for sr in srs:
+        if sr.sr_id in group.replication.stores:
+            hosts.update(sr.host_ids)
     beside = {sr.sr_id for sr in srs if sr.is_store and sr.host_ids & hosts}
     return tools.chooser.place_copy(
         group.size_bytes, kept, excluded=avoided, host_id=group.host_id or None, beside=beside, taken=taken
@@ -74,8 +84,12 @@ def choose_store(
 
 
 class _Keeper:
+    """One pool's rounds, and what they remember: how long copies have been away or stalled, and what has failed."""
+
     def __init__(self, tools: Tools, link: PoolLink, verbs: RingVerbs) -> None:
-        self._tools, self._link, self._verbs = tools, link, verbs
+        self._tools = tools
+        self._link = link
+        self._verbs = verbs
         self._unsettled = Selection(is_unsettled)
         self._absences: Absences = {}
         self._stalls: Stalls = {}
@@ -86,8 +100,9 @@ class _Keeper:
         """By group and store: until when."""
 
     async def run_once(self) -> list[str]:
-        """Returns what has failed."""
-        tools, link = self._tools, self._link
+        """Send the ring's configuration to the hosts, and begin the replacements that are due. Return what has failed."""
+        tools = self._tools
+        link = self._link
         if link.inventory is None or link.problem or not link.inventory.hosts:
             return []
         if not tools.has_format_4() and not any(sr.uuid == RING_SR for sr in link.inventory.srs):
@@ -97,23 +112,22 @@ class _Keeper:
         closed = {host.id for host in hosts if host.maintenance or not host.enabled}
         problems = await self._verbs.configure(settings, closed, checksums=tools.has_format_5())
         await self._replace(link.inventory, hosts, settings.replace_after_s)
-        return [*problems, *(reason for _, reason in self._refused.values())]
+        return [*problems, *self._refusals().values()]
 
     async def _replace(self, inventory: PoolInventory, hosts: Collection[HostRecord], after_s: float) -> None:
-        expected = {host.id for host in hosts if host.in_node_maintenance}
-        kept = {sr.uuid for sr in inventory.srs if not sr.shared and sr.hosts & expected}
-        leaving = leaving_stores(inventory, {host.id for host in hosts if host.maintenance}) - kept
-        now_s, groups = trio.current_time(), groups_to_judge(inventory, self._unsettled.of(inventory.disks), leaving)
-        self._stalls = stalls_after_poll(self._stalls, groups, now_s - self._polled_s)
-        self._absences, self._polled_s = absences_after_poll(self._absences, groups, now_s - self._polled_s), now_s
-        excused = {
-            (group.id, sr) for group in groups for sr in kept.intersection(c.sr for c in group.replication.copies)
-        }
-        self._absences = {key: each for key, each in self._absences.items() if key not in excused}
-        self._refused = {key: each for key, each in self._refused.items() if each[0] > now_s}
-        self._given_up = {key: until_s for key, until_s in self._given_up.items() if until_s > now_s}
+        """Begin to replace the copies that have been away for `after_s`, or whose store is being emptied.
+
+        What stands in the way is left in the link. A host in node maintenance is expected back, and keeps its copies.
+        """
+        expected_back = {host.id for host in hosts if host.in_node_maintenance}
+        kept = {sr.uuid for sr in inventory.srs if not sr.shared and sr.hosts & expected_back}
+        emptied_hosts = {host.id for host in hosts if host.maintenance}
+        leaving = leaving_stores(inventory, emptied_hosts) - kept
+        now_s = trio.current_time()
+        groups = groups_to_judge(inventory, self._unsettled.of(inventory.disks), leaving)
+        self._count_time(groups, kept, now_s)
         if not groups:
-            self._link.ring_obstacles = {key: reason for key, (_, reason) in self._refused.items()}
+            self._link.ring_obstacles = self._refusals()
             self._link.ring_unplaced = frozenset()
             return
         ready = [group for group in groups if group.id not in self._refused]
@@ -122,17 +136,40 @@ class _Keeper:
         )
         for step in plan.steps:
             await self._begin(step)
-        self._link.ring_obstacles = plan.obstacles | {key: reason for key, (_, reason) in self._refused.items()}
+        self._link.ring_obstacles = plan.obstacles | self._refusals()
         self._link.ring_unplaced = frozenset(plan.unplaced)
         if plan.steps:
             await self._tools.pools.poll(self._link.record.id)
 
+    def _count_time(self, groups: Collection[Group], kept: Collection[str], now_s: float) -> None:
+        """Add the time since the last round to absences and stalls, and forget the waits that have ended.
+
+        No absence counts for a member in one of the `kept` stores.
+        """
+        elapsed_s = now_s - self._polled_s
+        self._polled_s = now_s
+        self._stalls = stalls_after_poll(self._stalls, groups, elapsed_s)
+        absences = absences_after_poll(self._absences, groups, elapsed_s)
+        excused: set[tuple[str, str]] = set()
+        for group in groups:
+            excused.update((group.id, copy.sr) for copy in group.replication.copies if copy.sr in kept)
+        self._absences = {key: absent_s for key, absent_s in absences.items() if key not in excused}
+        self._refused = {key: (until_s, reason) for key, (until_s, reason) in self._refused.items() if until_s > now_s}
+        self._given_up = {key: until_s for key, until_s in self._given_up.items() if until_s > now_s}
+
+    def _refusals(self) -> dict[str, str]:
+        """Return by group why its replacement was refused of late."""
+        return {key: reason for key, (_, reason) in self._refused.items()}
+
     def _choose(self, group: Group, kept: Collection[str], avoided: Collection[str], taken: Mapping[str, int]) -> str:
+        """Choose a store as `choose_store` does, but none in which this disk's incoming copy has failed of late."""
         excluded = {*avoided, *(sr for key, sr in self._given_up if key == group.id)}
         return choose_store(self._tools, group, kept, excluded, taken)
 
     async def _begin(self, step: Step) -> None:
-        group, incoming = step.group, step.group.replication.incoming
+        """Ask the hosts to begin a replacement, or to call one off. After a refusal the disk waits for RETRY_S."""
+        group = step.group
+        incoming = group.replication.incoming
         try:
             await self._verbs.replace_copy(group.disk_id, step.old, step.new)
         except HypervisorError as error:

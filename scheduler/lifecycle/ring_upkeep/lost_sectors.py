@@ -71,7 +71,8 @@ def choose_newest(
     A rebuilt disk keeps its id, but shares no content with its earlier backups. So such a backup has to be named.
     """
     for disk in damaged:
-        if (backup := newest_backup(backups, disk.disk_id, now_s)) is None:
+        backup = newest_backup(backups, disk.disk_id, now_s)
+        if backup is None:
             continue
         if all(each.uuid != disk.uuid for each in backup.disks):
             raise WrongState(
@@ -92,14 +93,18 @@ def choose_in(damaged: Sequence[DiskFacts], backup: BackupRecord) -> DiskFacts:
 
 def is_list_full(disks: Iterable[DiskFacts], disk_id: str) -> bool:
     """Whether a disk and its snapshots may have lost more than is listed. Pure."""
-    members = (each.replication for each in disks if disk_id in (each.disk_id, each.snapshot_of))
-    return len({lost for each in members if each for lost in each.lost}) >= LISTED_MAX
+    listed: set[LostRange] = set()
+    for disk in disks:
+        if disk_id in (disk.disk_id, disk.snapshot_of) and disk.replication is not None:
+            listed.update(disk.replication.lost)
+    return len(listed) >= LISTED_MAX
 
 
 def pieces_of(ranges: Iterable[LostRange]) -> Iterator[LostRange]:
     """Cut the ranges at the multiples of PIECE_BYTES. Pure."""
     for each in ranges:
-        offset, end = each.offset, each.offset + each.length
+        offset = each.offset
+        end = each.offset + each.length
         while offset < end:
             length = min(end - offset, PIECE_BYTES - offset % PIECE_BYTES)
             yield LostRange(offset, length)
@@ -131,4 +136,5 @@ async def write_from_backup(
 
 
 def _index_in(backup: BackupRecord, disk_id: str) -> int | None:
+    """Return a disk's place among a backup's disks, or None if the backup does not have it."""
     return next((index for index, each in enumerate(backup.disks) if each.disk_id == disk_id), None)

@@ -10,6 +10,7 @@ must be stopped, because its guest remembers writes that the copy may lack.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from scheduler.drivers.hypervisor import PoolInventory, PowerState, WrongState
@@ -21,7 +22,7 @@ from scheduler.placement.copies import MAJORITY
 
 @dataclass(frozen=True, slots=True)
 class DiskRecovery:
-    """`stores` are the disk's new ones. The first has the copy that is left. `names` has their names."""
+    """The plan for one disk. `stores` are its new ones, and `names` their names. The first has the copy that is left."""
 
     disk_id: str
     disk: str
@@ -30,18 +31,23 @@ class DiskRecovery:
 
 
 def plan_recovery(inventory: PoolInventory, groups: list[Group], choose: Choose) -> list[DiskRecovery]:
-    """For those of these disks that have fewer than two current copies. Raises WrongState.
+    """Choose new stores for those of these disks that have fewer than two current copies. Raises WrongState if unsafe.
 
     A copy that is behind may be empty and have no vote. Only the disk service knows, and it refuses if a majority is left.
     """
-    srs, taken, plans = {sr.uuid: sr for sr in inventory.srs}, Counter[str](), []
-    for group in (group for group in groups if len(group.replication.current) < MAJORITY):
+    srs = {sr.uuid: sr for sr in inventory.srs}
+    taken = Counter[str]()
+    plans = []
+    for group in groups:
+        if len(group.replication.current) >= MAJORITY:
+            continue
         if not group.replication.answering:
             raise WrongState(f"no copy of disk {group.name} answers; bring one of its hosts back, or restore a backup")
         _require_off(inventory, group)
         _require_lost(inventory, group)
         _require_halted(inventory, group)
-        stores = list(dict.fromkeys(copy.sr for copy in (*group.replication.current, *group.replication.answering)))
+        current_first = (*group.replication.current, *group.replication.answering)
+        stores = list(dict.fromkeys(copy.sr for copy in current_first))
         try:
             while len(stores) < COPIES:
                 stores.append(choose(group, stores, group.replication.stores, taken))
@@ -54,10 +60,8 @@ def plan_recovery(inventory: PoolInventory, groups: list[Group], choose: Choose)
 
 
 def _require_off(inventory: PoolInventory, group: Group) -> None:
-    involved = {
-        group.host_id,
-        *(host for sr in inventory.srs if sr.uuid in group.replication.stores for host in sr.hosts),
-    }
+    """Raise WrongState if a host of the disk's copies or of its server is silent, and has not been fenced."""
+    involved = {group.host_id} | _hosts_of(inventory, group.replication.stores)
     for host in inventory.hosts:
         if host.uuid in involved and not host.live and not host.fenced:
             raise WrongState(
@@ -67,9 +71,9 @@ def _require_off(inventory: PoolInventory, group: Group) -> None:
 
 
 def _require_lost(inventory: PoolInventory, group: Group) -> None:
-    """A host that answers must itself report a problem with its store. Otherwise its copy is only cut off."""
+    """Raise WrongState if a missing copy is only cut off: its host answers, and reports no problem with its store."""
     away = {copy.sr for copy in group.replication.copies if copy.state is CopyState.AWAY and not copy.problem}
-    reaching = {host for sr in inventory.srs if sr.uuid in away for host in sr.hosts}
+    reaching = _hosts_of(inventory, away)
     for host in inventory.hosts:
         if host.live and host.uuid in reaching:
             raise WrongState(
@@ -78,7 +82,17 @@ def _require_lost(inventory: PoolInventory, group: Group) -> None:
             )
 
 
+def _hosts_of(inventory: PoolInventory, stores: Collection[str]) -> set[str]:
+    """Return the uuids of the hosts that reach any of these stores."""
+    hosts: set[str] = set()
+    for sr in inventory.srs:
+        if sr.uuid in stores:
+            hosts.update(sr.hosts)
+    return hosts
+
+
 def _require_halted(inventory: PoolInventory, group: Group) -> None:
+    """Raise WrongState if a server that is not halted has the disk."""
     disks = {disk.uuid for disk in inventory.disks if disk.replication and disk.replication.group == group.id}
     for vm in inventory.vms:
         if vm.power is not PowerState.HALTED and any(each.disk in disks for each in vm.disks):

@@ -61,7 +61,7 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """See `RingVerbs.replace_copy`."""
+    """Move a group's copy from store `old` to store `new`. If they are the same, call off the replacement that has begun."""
 
     group: Group
     old: str
@@ -83,7 +83,11 @@ Choose: TypeAlias = Callable[[Group, Collection[str], Collection[str], Mapping[s
 
 
 def groups_of(inventory: PoolInventory) -> list[Group]:
-    homes = {each.disk: vm.home for vm in inventory.vms if not vm.snapshot_id for each in vm.disks}
+    """Return the inventory's disks on the ring, each as one group with its snapshots."""
+    homes: dict[str, str] = {}
+    for vm in inventory.vms:
+        if not vm.snapshot_id:
+            homes.update((attached.disk, vm.home) for attached in vm.disks)
     members: dict[str, list[tuple[DiskFacts, Replication]]] = {}
     for disk in inventory.disks:
         if disk.disk_id and disk.replication is not None:
@@ -98,18 +102,22 @@ def groups_of(inventory: PoolInventory) -> list[Group]:
 
 def is_unsettled(disk: DiskFacts) -> bool:
     """Whether a disk on the ring may need a replacement although none of its stores is leaving."""
-    if (found := disk.replication) is None:
+    replication = disk.replication
+    if replication is None:
         return False
-    is_whole = len(found.current) == len(found.copies) >= 2 and not any(copy.is_slow for copy in found.copies)
-    return not is_whole or found.incoming is not None or bool(found.outgoing)
+    are_all_current = len(replication.current) == len(replication.copies) >= 2
+    if not are_all_current or any(copy.is_slow for copy in replication.copies):
+        return True
+    return replication.incoming is not None or bool(replication.outgoing)
 
 
 def groups_to_judge(inventory: PoolInventory, unsettled: Iterable[DiskFacts], leaving: Set[str]) -> list[Group]:
     """Return the groups of these disks, and those with a copy in a leaving store. No other needs any step."""
     ids = {disk.replication.group for disk in unsettled if disk.replication}
-    for disk in inventory.disks if leaving else ():
-        if disk.replication and any(copy.sr in leaving for copy in disk.replication.copies):
-            ids.add(disk.replication.group)
+    if leaving:
+        for disk in inventory.disks:
+            if disk.replication and any(copy.sr in leaving for copy in disk.replication.copies):
+                ids.add(disk.replication.group)
     if not ids:
         return []
     disks = tuple(disk for disk in inventory.disks if disk.replication and disk.replication.group in ids)
@@ -117,7 +125,7 @@ def groups_to_judge(inventory: PoolInventory, unsettled: Iterable[DiskFacts], le
 
 
 def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> set[str]:
-    """The directories of hosts that are being emptied, and those that their host no longer uses as stores.
+    """Return the directories whose copies must move: those of emptied hosts, and those that are no stores any more.
 
     One of the latter may be on a dead drive, so that no host reaches it.
     """
@@ -129,13 +137,14 @@ def leaving_stores(inventory: PoolInventory, emptied_hosts: Collection[str]) -> 
 
 
 def absences_after_poll(before: Absences, groups: Iterable[Group], elapsed_s: float) -> Absences:
-    """How long each copy has been away, failed or slow since it was last current. One that fails again and again adds up.
+    """Return how long each copy has been away, failed or slow since it was last current, with `elapsed_s` added.
 
-    No time counts for a disk without a majority. So after a power cut, the last host to boot keeps its copies.
+    One that fails again and again adds up. No time counts for a disk without a majority. So after a power cut, the last
+    host to boot keeps its copies.
     """
     found = {}
     for group in groups:
-        for copy in filter(None, (*group.replication.copies, group.replication.incoming)):
+        for copy in _with_incoming(group):
             key = group.id, copy.sr
             if _is_unavailable(group, copy) and group.replication.has_majority:
                 found[key] = before[key] + min(elapsed_s, INTERVAL_S_MAX) if key in before else 0.0
@@ -150,27 +159,42 @@ def _is_unavailable(group: Group, copy: CopyFacts) -> bool:
 
 
 def stalls_after_poll(before: Stalls, groups: Iterable[Group], elapsed_s: float) -> Stalls:
-    """How long each repair has made no progress."""
+    """Return each repair's progress, and for how long it has made none, with `elapsed_s` added."""
     found = {}
     for group in groups:
         for copy in _behind(group):
-            last = before.get(key := (group.id, copy.sr))
-            stalled_s = last[1] + min(elapsed_s, INTERVAL_S_MAX) if last and last[0] == copy.progress else 0.0
+            key = group.id, copy.sr
+            stalled_s = 0.0
+            if key in before:
+                last_progress, last_stalled_s = before[key]
+                if last_progress == copy.progress:
+                    stalled_s = last_stalled_s + min(elapsed_s, INTERVAL_S_MAX)
             found[key] = copy.progress, stalled_s
     return found
 
 
+def _with_incoming(group: Group) -> list[CopyFacts]:
+    """Return a group's copies, and the incoming one if there is one."""
+    copies = list(group.replication.copies)
+    if group.replication.incoming is not None:
+        copies.append(group.replication.incoming)
+    return copies
+
+
 def _behind(group: Group) -> list[CopyFacts]:
-    copies = filter(None, (*group.replication.copies, group.replication.incoming))
-    return [copy for copy in copies if copy.state is CopyState.BEHIND]
+    """Return a group's copies that answer and need a repair, including an incoming one."""
+    return [copy for copy in _with_incoming(group) if copy.state is CopyState.BEHIND]
 
 
 def _stuck_repair(group: Group, stalls: Stalls, going: CopyFacts | None = None) -> str:
-    """Why the repair of another copy than `going` does not end. Empty if it may."""
-    for copy in (copy for copy in _behind(group) if copy is not going):
+    """Return why the repair of another copy than `going` does not end, or "" if none has failed or stalled."""
+    for copy in _behind(group):
+        if copy is going:
+            continue
         if copy.problem:
             return f"one of its copies cannot be repaired: {copy.problem}"
-        if stalls.get((group.id, copy.sr), (None, 0.0))[1] >= STALL_S_MAX:
+        _, stalled_s = stalls.get((group.id, copy.sr), (None, 0.0))
+        if stalled_s >= STALL_S_MAX:
             return "the repair of one of its copies makes no progress"
     return ""
 
@@ -183,56 +207,87 @@ def plan_replacements(
     after_s: float,
     choose: Choose,
 ) -> ReplacementPlan:
-    """With `after_s` 0, no copy is replaced for being away."""
-    plan, taken = ReplacementPlan(), Counter[str]()
-    running = Counter[bool]()
-    """By whether the outgoing copy is current."""
+    """Plan which replacements begin or are called off now, the most urgent first, and say what blocks the others.
+
+    A copy is replaced if its store is `leaving`, or if it has been absent for `after_s`. With `after_s` 0, no copy is
+    replaced for being away.
+    """
+    plan = ReplacementPlan()
+    running = Counter[bool]()  # by whether the outgoing copy is current
     wanting = []
     for group in groups:
+        replication = group.replication
         old = _copy_to_replace(group, absences, leaving, after_s)
-        outgoing = next((copy for copy in group.replication.copies if copy.sr == group.replication.outgoing), None)
-        if len(group.replication.current) < 2:
-            if not group.replication.has_majority:
-                plan.obstacles[group.id] = "too few of its copies answer"
-            elif old and (stuck := _stuck_repair(group, stalls)):
-                plan.obstacles[group.id] = stuck
+        outgoing = next((copy for copy in replication.copies if copy.sr == replication.outgoing), None)
+        obstacle = ""
+        if len(replication.current) < 2:
+            if not replication.has_majority:
+                obstacle = "too few of its copies answer"
+            elif old is not None:
+                obstacle = _stuck_repair(group, stalls)
         elif outgoing is not None and _may_continue(group, outgoing, old, absences, leaving):
-            if stuck := _stuck_repair(group, stalls, outgoing):
-                plan.obstacles[group.id] = stuck
-            else:
+            obstacle = _stuck_repair(group, stalls, outgoing)
+            if not obstacle:
                 running[outgoing.state is CopyState.CURRENT] += 1
-        elif old or outgoing:
+        elif old is not None or outgoing is not None:
             wanting.append((group, old, outgoing))
+        if obstacle:
+            plan.obstacles[group.id] = obstacle
 
     def urgency(each: tuple[Group, CopyFacts | None, CopyFacts | None]) -> tuple[int, float, int, str]:
         group, old, _ = each
         absent_s = absences.get((group.id, old.sr), 0.0) if old else 0.0
         return len(group.replication.current), -absent_s, group.size_bytes, group.id
 
+    taken = Counter[str]()
     for group, old, outgoing in sorted(wanting, key=urgency):
-        new = ""
-        if old and any(copy.state in _ABSENT for copy in group.replication.copies if copy is not old):
-            plan.obstacles[group.id] = "another of its copies is away or has failed"
-        elif old and any(copy.is_slow for copy in group.replication.copies if copy is not old):
-            plan.obstacles[group.id] = "another of its copies is too slow"
-        elif old:
-            new, no_store = _store_for(group, old, absences, taken, choose)
-            if not new and (stuck := _stuck_repair(group, stalls, old)):
-                plan.obstacles[group.id] = stuck
-            elif no_store:
-                plan.obstacles[group.id] = no_store
-                plan.unplaced.add(group.id)
-        is_spare = old is not None and old.state is CopyState.CURRENT
-        if old is not None and new and (running.total() if is_spare else running[False]) < MOVES_MAX:
-            plan.steps.append(Step(group, old.sr, new))
-            running[is_spare] += 1
-            taken[new] += group.size_bytes
-        elif outgoing is not None and not _may_continue(group, outgoing, None, absences, leaving):
+        if old is not None:
+            new = _destination(plan, group, old, absences, stalls, taken, choose)
+            is_current = old.state is CopyState.CURRENT
+            # Moves of current copies don't count against the replacement of a lost one.
+            running_count = running.total() if is_current else running[False]
+            if new and running_count < MOVES_MAX:
+                plan.steps.append(Step(group, old.sr, new))
+                running[is_current] += 1
+                taken[new] += group.size_bytes
+                continue
+        if outgoing is not None and not _may_continue(group, outgoing, None, absences, leaving):
             plan.steps.append(Step(group, outgoing.sr, outgoing.sr))
     return plan
 
 
+def _destination(
+    plan: ReplacementPlan,
+    group: Group,
+    old: CopyFacts,
+    absences: Absences,
+    stalls: Stalls,
+    taken: Mapping[str, int],
+    choose: Choose,
+) -> str:
+    """Return the store to which a copy can move now, or "" if it must wait. Any obstacle is entered in the plan."""
+    others = [copy for copy in group.replication.copies if copy is not old]
+    if any(copy.state in _ABSENT for copy in others):
+        plan.obstacles[group.id] = "another of its copies is away or has failed"
+        return ""
+    if any(copy.is_slow for copy in others):
+        plan.obstacles[group.id] = "another of its copies is too slow"
+        return ""
+    new, no_store = _store_for(group, old, absences, taken, choose)
+    if new:
+        return new
+    stuck = _stuck_repair(group, stalls, old)
+    if stuck:
+        plan.obstacles[group.id] = stuck
+    elif no_store:
+        plan.obstacles[group.id] = no_store
+        plan.unplaced.add(group.id)
+    return ""
+
+
 def _copy_to_replace(group: Group, absences: Absences, leaving: Collection[str], after_s: float) -> CopyFacts | None:
+    """Return a copy that has been absent for `after_s` or whose store is leaving, or None. A current one comes last."""
+
     def is_lost(copy: CopyFacts) -> bool:
         return _is_unavailable(group, copy) and 0 < after_s <= absences.get((group.id, copy.sr), 0.0)
 
@@ -241,6 +296,7 @@ def _copy_to_replace(group: Group, absences: Absences, leaving: Collection[str],
 
 
 def _has_failed(group: Group, incoming: CopyFacts, absences: Absences) -> bool:
+    """Tell whether an incoming copy has been away or failed for so long that it is given up."""
     return absences.get((group.id, incoming.sr), 0.0) >= INCOMING_S_MAX
 
 
@@ -259,8 +315,12 @@ def _may_continue(
 def _store_for(
     group: Group, old: CopyFacts, absences: Absences, taken: Mapping[str, int], choose: Choose
 ) -> tuple[str, str]:
-    """The new store, or else why there is none. Neither while a repair has to end first."""
-    copies, incoming = group.replication.copies, group.replication.incoming
+    """Return the store for the copy that replaces `old`, and why there is none. At most one of the two is set.
+
+    Both are empty while there is a store, but the repair of another copy has to end first.
+    """
+    copies = group.replication.copies
+    incoming = group.replication.incoming
     kept = [copy for copy in copies if copy is not old]
     avoided = {copy.sr for copy in copies}
     if incoming is not None and _has_failed(group, incoming, absences):
@@ -269,4 +329,6 @@ def _store_for(
         new = choose(group, [copy.sr for copy in kept], avoided, taken)
     except NoValidSr as error:
         return "", str(error)
-    return new if all(copy.state is CopyState.CURRENT for copy in kept) else "", ""
+    if not all(copy.state is CopyState.CURRENT for copy in kept):
+        return "", ""
+    return new, ""
