@@ -75,7 +75,7 @@ class Listing:
 
     @cached_property
     def by_key(self) -> dict[str, Status]:
-        """Its copies by `copy_key`. `completed` fills this in from the earlier listing's."""
+        """The listing's copies by `copy_key`. `completed` fills this in from the earlier listing's."""
         return {copy_key(status): status for status in self.copies}
 
 
@@ -362,6 +362,7 @@ def choose_stores(config: RingConfig, catalog: Catalog, host: str) -> tuple[str,
             taken[store] += size_bytes
 
     def rank(store: Store) -> tuple[bool, bool, bool, int, str]:
+        """Return a store's sort key. The best store has the lowest."""
         return store.sr not in catalog.answering, not store.accepts, store.host != host, taken[store.sr], store.sr
 
     best_by_zone: dict[tuple[int, int], Store] = {}

@@ -143,6 +143,7 @@ class Election:
         changed = Signal()
 
         async def greet(store: str) -> None:
+            """Keep greeting a store until it answers. Then greet the stores that the newest record names."""
             while (found := await self._links.greet(store)) is None:
                 tried.add(store)
                 changed.notify()
@@ -157,6 +158,7 @@ class Election:
             changed.notify()
 
         def greet_new(stores: Collection[str]) -> None:
+            """Begin to greet those of these stores that have not been asked yet."""
             for store in sorted(set(stores) - asked):
                 asked.add(store)
                 nursery.start_soon(greet, store)
@@ -198,7 +200,8 @@ class Election:
         if self._links.failures.is_backing_off(store):
             return False
         with trio.move_on_after(GRACE_S):
-            if (found := await self._links.greet(store)) is not None:
+            found = await self._links.greet(store)
+            if found is not None:
                 link, status = found
                 link.fail("it has answered")
                 return status.votes and status.joined >= self._joined and not status.problem
@@ -225,6 +228,7 @@ class Election:
         self.statuses = {}
 
         async def ask(link: Link) -> None:
+            """Ask one copy for its promise. Once a majority has promised, the others get GRACE_S."""
             try:
                 body = await link.ask(PROMISE, offset=self.epoch, tag=is_repairing).get()
             except LinkFailed:
@@ -313,6 +317,7 @@ class Election:
         regions: dict[Link, list[int]] = {}
 
         def cost(link: Link) -> tuple[bool, bool, bool, int]:
+            """Return the sort key of a copy's repair. The cheapest repair of a member has the lowest."""
             is_older = party.ranks[link] is Rank.OLDER
             return link.store not in record.members, is_older, link.status.lacks_room, len(regions[link])
 

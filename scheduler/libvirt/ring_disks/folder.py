@@ -282,6 +282,7 @@ class CopyFiles:
         return f"{(self._path / _MARKER).stat().st_ctime_ns} {inodes}"
 
     def used_bytes(self) -> int:
+        """Return the space that the files physically take."""
         with os.scandir(self._path) as found:
             return sum(each.stat().st_blocks * 512 for each in found)
 

@@ -66,6 +66,7 @@ class Layout:
         return next((entry.disk.holder for entry in self.entries if entry.disk.holder), "")
 
     def find(self, disk_id: str) -> LayoutEntry | None:
+        """Return the entry of a disk or snapshot, or None."""
         return next((entry for entry in self.entries if entry.disk.disk_id == disk_id), None)
 
     def get(self, disk_id: str) -> LayoutEntry:
@@ -100,6 +101,7 @@ class Layout:
         parents = [parent for _, parent in self.layers]
 
         def may_take_its_child(layer: int) -> bool:
+            """Tell whether a layer is no disk's or snapshot's own, and has exactly one child."""
             return layer != 0 and layer not in named and parents.count(layer) == 1
 
         return [(upper, lower) for upper, lower in self.layers if may_take_its_child(lower)]

@@ -138,6 +138,7 @@ class Connection:
         pipe = self._pipe
 
         def reply(kind: int, body: bytes = b"") -> None:
+            """Send a reply to the option that was last received."""
             pipe.send(struct.pack(">QIII", _OPTION_MAGIC, option, kind, len(body)) + body)
 
         pipe.send(b"NBDMAGICIHAVEOPT" + struct.pack(">H", _FIXED_NEWSTYLE | _NO_ZEROES))

@@ -342,6 +342,7 @@ class Node:
         """
 
         async def watch() -> None:
+            """Cancel the block once the writer has been without a majority for ELECTION_S_MAX."""
             waited_s = 0.0
             while waited_s < ELECTION_S_MAX:
                 await trio.sleep(1.0)
@@ -370,6 +371,7 @@ class Node:
         """
 
         def is_ours(layout: Layout) -> None:
+            """Raise Gone if the layout has no disk, and TryAgain if another host holds it."""
             if not layout.entries:
                 raise Gone("the disk has just been deleted")
             if layout.holder not in ("", self.host):

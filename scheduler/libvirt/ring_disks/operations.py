@@ -112,6 +112,7 @@ async def _snapshot(step: Step, call: ring.SnapshotRingDisk) -> None:
     """Freeze a disk's top layer as a snapshot, unless an earlier attempt has done so."""
 
     def frozen(layout: Layout) -> Layout:
+        """Return the layout with the snapshot. Raises TryAgain if another disk has its id."""
         found = layout.find(call.snapshot.disk_id)
         if found is not None:
             if found.disk.uuid != call.snapshot.uuid:
@@ -170,6 +171,7 @@ async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source
     spare = volume.layout.spare
 
     def switched(layout: Layout) -> Layout:
+        """Return the layout in which the spare layer is the disk's content."""
         layout.as_seen(seen)
         return replace(layout.with_entry(LayoutEntry(disk, spare)), spare=0)
 
@@ -251,6 +253,7 @@ async def _delete(step: Step, call: ring.DeleteRingDisk) -> None:
         return layout.without(call.disk_id)
 
     def deleted(record: Record) -> Record:
+        """Return the set's tombstone. Raises Stale if it has another disk by now, or another host holds it."""
         if not record.is_deleted:
             remaining = without(step.check(record.layout)).entries
             is_held_elsewhere = record.layout.holder not in ("", step.node.host)
@@ -273,6 +276,7 @@ async def _replace_copy(step: Step, call: ring.ReplaceCopy) -> None:
     zones = {store.sr: store.zone for store in step.node.config.stores}
 
     def begun(record: Record) -> Record:
+        """Return the record with the replacement begun or called off. Raises if that is not possible."""
         if (record.outgoing, record.incoming) == (call.old, call.new):
             return record
         if len(record.members) > COPIES:
@@ -421,11 +425,13 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
     group = f"{node.machine.random.getrandbits(128):032x}"
 
     def begun(record: Record) -> Record:
+        """Return the record with the new disk in its layout, unless it has that already."""
         if record.is_deleted:
             raise TryAgain(f"the creation of disk {disk.name} took too long")
         return record if record.layout.entries else replace(record, layout=Layout().with_top(disk, 0))
 
     def confirmed(record: Record) -> Record:
+        """Return the record with the serial 1, which says that its creation has met no other."""
         is_in_use = record.layout.serial > 0 or record.write_lock is not None
         return record if is_in_use else replace(record, layout=replace(record.layout, serial=1))
 

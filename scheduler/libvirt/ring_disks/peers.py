@@ -90,12 +90,14 @@ class Peer:
         tick_count = 0
 
         def heard(done: float) -> None:
+            """Restart the count of the silence, after a heartbeat."""
             nonlocal heard_s, tick_count
             heard_s = trio.current_time()
             tick_count = 0
             silence.relative_deadline = silence_s + OVERLOAD_S_MAX
 
         async def watch() -> None:
+            """End the call once the peer has been silent for `silence_s`, and for enough ticks of the event loop."""
             nonlocal tick_count
             while tick_count < _TICK_COUNT:
                 tick_count += 1

@@ -36,6 +36,7 @@ def newest(statuses: Iterable[Status]) -> Status | None:
     """Return the copy with the latest epoch and record, which need not be good enough. None if none has a record."""
 
     def rank(status: Status) -> tuple[int, int, bool, bool, bool, int]:
+        """Return a copy's sort key. The newest has the highest."""
         assert status.record is not None
         return (
             status.joined,

@@ -272,6 +272,7 @@ class Scrubber:
         misread = sorted(findings.misread)
 
         def reported(record: Record) -> Record:
+            """Return the record with the losses, the counts of blocks, and the pages that a backup must read again."""
             if misread and record.write_lock is None:  # otherwise its volume adds them
                 record = replace(record, layout=record.layout.with_written(misread))
             if not record.checksums or record.is_deleted:

@@ -171,6 +171,7 @@ class Service:
         """Tell all peers that this service stops in order, so that this host's servers are not restarted elsewhere."""
 
         async def tell(peer: Peer) -> None:
+            """Announce the stop to one peer. A failure is ignored."""
             with suppress(HypervisorError, trio.TooSlowError):
                 await peer.call(Stopping(self.node.host, self.node.run))
 

@@ -28,7 +28,10 @@ class LocalStore:
     def __init__(
         self, sr: str, folder: Folder, boot: str, random: Random, geometry: Geometry, changed: Callable[[], None]
     ) -> None:
-        """Does no I/O. `changed` is called, in any thread, when `problem`, the room or a copy's status has changed."""
+        """Begin without reading anything.
+
+        `changed` is called, in any thread, when `problem`, the room or a copy's status has changed.
+        """
         self.sr = sr
         self._folder = folder
         self._changed = changed

@@ -84,6 +84,7 @@ class Volume:
         """Take the set's write lock, load its maps, and return the volume. `check` gets the layout first, and may raise."""
 
         def claimed(record: Record) -> Record:
+            """Return the record with this writer's lock, and without a spare layer that an earlier writer has left."""
             check(record.layout)
             if record.write_lock == writer.write_lock:
                 return record
@@ -126,6 +127,7 @@ class Volume:
         results: list[bool] = []
 
         def arrived(start: int, data: Buffer | None) -> None:
+            """Take the data of one piece. After the last piece, pass the whole range on."""
             results.append(data is not None)
             if data is not None:
                 whole[start - offset : start - offset + len(data)] = data
@@ -213,6 +215,7 @@ class Volume:
         """Flush the data of these first writes, and then set their bits. Those that arrive meanwhile are the next batch."""
 
         def flushed(is_done: bool) -> None:
+            """Set the bits of the batch, whose data is durable now, and begin the next batch."""
             for layer in {each[0] for each in batch}:
                 writes = [each[1:] for each in batch if each[0] == layer]
                 self._mark_written(layer, writes)
@@ -401,6 +404,7 @@ class Volume:
             releases = True
 
         def changed(record: Record) -> Record:
+            """Return the record with the new layout, or its tombstone if no disk is left."""
             if not layout.entries:
                 return record.deleted()
             if record.write_lock != self.writer.write_lock:

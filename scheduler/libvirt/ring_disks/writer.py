@@ -575,6 +575,7 @@ class Writer:
         awaited = current if has_failure else links.all
 
         def is_over() -> bool:
+            """Tell whether all awaited copies have answered, or too few are left for their answers to matter."""
             working = [link.store for link in current if not link.failure]
             if not has_quorum(working, self.record):
                 return True
@@ -595,6 +596,7 @@ class Writer:
         """Greet the missing copies every PROBE_S, and end the epoch when one answers. Runs until cancelled."""
 
         def missing() -> list[str]:
+            """Return the record's stores to which no link is alive."""
             connected = {link.store for link in links.alive}
             return sorted(set(self.record.stores) - connected)
 

@@ -51,6 +51,7 @@ async def keep_ring(tools: Tools, link: PoolLink, every_s: float) -> None:
     keeper = _Keeper(tools, link, verbs)
 
     async def run_once() -> None:
+        """Do one round, leave its problems in the link, and log the new ones."""
         try:
             problems = await keeper.run_once()
         except Exception as error:

@@ -235,6 +235,7 @@ def plan_replacements(
             plan.obstacles[group.id] = obstacle
 
     def urgency(each: tuple[Group, CopyFacts | None, CopyFacts | None]) -> tuple[int, float, int, str]:
+        """Return a wanted replacement's sort key: fewest current copies first, then the longest absence."""
         group, old, _ = each
         absent_s = absences.get((group.id, old.sr), 0.0) if old else 0.0
         return len(group.replication.current), -absent_s, group.size_bytes, group.id
@@ -289,6 +290,7 @@ def _copy_to_replace(group: Group, absences: Absences, leaving: Collection[str],
     """Return a copy that has been absent for `after_s` or whose store is leaving, or None. A current one comes last."""
 
     def is_lost(copy: CopyFacts) -> bool:
+        """Tell whether a copy has been away, failed or slow for `after_s`."""
         return _is_unavailable(group, copy) and 0 < after_s <= absences.get((group.id, copy.sr), 0.0)
 
     going = (copy for copy in group.replication.copies if is_lost(copy) or copy.sr in leaving)
