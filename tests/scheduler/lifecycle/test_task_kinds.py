@@ -28,7 +28,7 @@ def test_no_kind_is_harmless_by_default() -> None:
 
 def test_every_module_with_kinds_is_listed() -> None:
     """A module that is missing from `MODULES` is found before its first task is submitted."""
-    files = [path for path in (ROOT / "scheduler").rglob("*.py") if ").with_stages(" in path.read_text()]
+    files = [path for path in (ROOT / "scheduler").rglob("*.py") if ".with_stages(" in path.read_text()]
     assert {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in files} == set(MODULES)
 
 
