@@ -33,7 +33,6 @@ from scheduler.drivers.stalls import Ending
 from scheduler.errors import NoValidHost
 from scheduler.lifecycle.actions.networks import enforce_after_move, match_nics, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
-from scheduler.lifecycle.maintenance.away import after_move
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.servers.cpu_limits import cpu_obstacles
 from scheduler.networks.operations.hosts import hosts_in, require_one
@@ -267,6 +266,24 @@ async def disks_to_move(
     }
 
 
+def _way_back(server: ServerRecord, host_id: str, zone: str, *, forced: bool, temporary: bool) -> dict[str, object]:
+    """Return the new `home_host` and `left_zone` of a server that has arrived on this host, in this zone.
+
+    `forced`: its host has failed or is being emptied. Any other move ends the wish to return to a host.
+    `temporary`: its host is emptied for maintenance.
+
+    The record changes in the transaction that ends the move, so no crash leaves a server away without its way back.
+    Not every server outside its zone returns: an operator may have moved it there on purpose.
+    """
+    home = server.home_host or (server.host_id if temporary else "")
+    is_outside_zone = server.zone not in ("", zone)
+    returns_to_zone = server.left_zone or (forced and server.may_leave_zone)
+    return {
+        "home_host": home if forced and home != host_id else "",
+        "left_zone": is_outside_zone and returns_to_zone,
+    }
+
+
 async def settle_move(job: Job) -> Outcome:
     """Finish a move in the claims and records: the server holds its target from now on."""
     server, volumes, _ = await read_server(job)
@@ -287,7 +304,7 @@ async def settle_move(job: Job) -> Outcome:
 
     def note(connection: Connection) -> None:
         zone = server.zone if data.to_zone else RecordedZones(connection, data.host).of_host(data.pool, data.host)
-        away = after_move(server, data.host, zone, forced=_is_forced(job), temporary=data.temporary)
+        away = _way_back(server, data.host, zone, forced=_is_forced(job), temporary=data.temporary)
         store.change(connection, ServerRecord, server.id, **changes, **away)
         for snapshot in store.all_of(connection, SnapshotRecord, server_id=server.id):
             store.change(connection, SnapshotRecord, snapshot.id, pool_id=data.pool)

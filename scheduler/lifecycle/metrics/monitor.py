@@ -33,7 +33,6 @@ from scheduler.drivers.metrics import (
     Sample,
     metric_verbs,
 )
-from scheduler.lifecycle.metrics.balancers import Reading, load_between
 from scheduler.lifecycle.metrics.databases import DatabaseReports
 from scheduler.lifecycle.metrics.histories import INTERVAL_S, Histories
 from scheduler.lifecycle.metrics.points import Subject
@@ -63,6 +62,31 @@ def _read_subjects(connection: Connection) -> Subjects:
     tables = (store.TABLES[kind] for kind in (ServerRecord, VolumeRecord, BalancerRecord))
     queries = (select(table.c.id, table.c.project, table.c.created_s) for table in tables)
     return Subjects(*({row.id: Subject(*row) for row in connection.execute(query)} for query in queries))
+
+
+class Reading(NamedTuple):
+    """The counters of a load balancer's listeners on one host, at one time."""
+
+    host: str
+    time_s: float
+    listeners: Mapping[str, Mapping[str, int]]
+
+
+def load_between(before: Reading, after: Reading) -> BalancerLoad:
+    """Return a load balancer's load between two readings, of which `after` is the later.
+
+    A difference is taken only on one host, and while no counter went back. So a restart leaves a gap, never a spike.
+    Hosts of earlier releases count no requests.
+    """
+    same = before.listeners.keys() & after.listeners.keys() if before.host == after.host else ()
+    pairs = [(before.listeners[key], after.listeners[key]) for key in same]
+
+    def rate(name: str) -> float | None:
+        gains = [new[name] - old[name] for old, new in pairs if name in old and name in new]
+        return sum(gains) / (after.time_s - before.time_s) if gains and min(gains) >= 0 else None
+
+    connections = sum(each.get("active_connections", 0) for each in after.listeners.values())
+    return BalancerLoad(rate("requests"), rate("total_connections"), connections, rate("bytes_in"), rate("bytes_out"))
 
 
 class Monitor:

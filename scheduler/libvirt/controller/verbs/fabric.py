@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -31,11 +31,10 @@ from ringstead_common.waiting import Backoff
 from scheduler.drivers.fabric import BalancerStatus, Deliver, Fabric, FabricStatus, PlanSource, Repeat
 from scheduler.drivers.hypervisor import HypervisorError, NetworkFacts, PowerState, TryAgain, Unreachable
 from scheduler.drivers.network_plan import NetworkPlan, Peer, difference
-from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, ExchangeSignals, NetworkStatus
 from scheduler.libvirt.controller.carriers import is_switched, largest_mtu, peer_of, stale_macs, why_not_carried
 from scheduler.libvirt.controller.hosts import Hosts, Link
 from scheduler.libvirt.controller.recipients import RELAYED_MIN, Recipient, in_step, send_through_relay
-from scheduler.libvirt.controller.signals import fetch_signals
 from scheduler.libvirt.controller.wanted_plan import WantedPlan
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.view import View, network_uuid
@@ -52,6 +51,8 @@ PENDING_POLL_S_MAX: Final = 0.5
 """The first and the longest pause between two reads of a host's status, for a request whose change is pending there."""
 BUSY_SHARE_MAX: Final = 0.05
 """The periodic comparison's share of time. A large cloud is compared less often, and leaves the database to requests."""
+SIGNALS_PAUSE_S: Final = 0.5
+"""The pause between two exchanges of signals. It limits a server to 2 signals a second, and a host to 32."""
 MISMATCHES_MAX: Final = 5
 CALLS_KEPT: Final = 3
 WHOLE_PLANS_MAX: Final = 6
@@ -122,7 +123,22 @@ class HostFabric(Fabric):
     async def fetch_signals(self, deliver: Deliver, for_s: float) -> None:
         async with trio.open_nursery() as nursery:
             for each in self._members():
-                nursery.start_soon(fetch_signals, self._hosts, each.id, deliver, for_s)
+                nursery.start_soon(self._fetch_signals_of, each.id, deliver, for_s)
+
+    async def _fetch_signals_of(self, host: str, deliver: Deliver, for_s: float) -> None:
+        """Pass the signals of one host's guests to `deliver`, and its answers back, for `for_s`.
+
+        It takes that long also if the host is silent or of a release without signals. The next call tries that host again.
+        `scheduler.libvirt.network.signals` is the other end.
+        """
+        with trio.move_on_after(for_s):
+            with suppress(HypervisorError):
+                while True:
+                    signals = await self._hosts.call(host, ExchangeSignals(wait_s=for_s))
+                    answers = {each.id: await deliver(each) for each in signals}
+                    await self._hosts.call(host, ExchangeSignals(answers))
+                    await trio.sleep(SIGNALS_PAUSE_S)
+            await trio.sleep_forever()
 
     def _hosts_of(self, owner_ids: Collection[str]) -> set[str]:
         """Return the hosts that run these servers, routers and load balancers.
