@@ -69,7 +69,7 @@ class Runner:
         self._add(Result(f"make {target}", seconds=time.monotonic() - began, problem="" if is_done else "see above"))
 
     def run_fast_tests(self) -> None:
-        """Run `make test`, with the tests that are marked `medium`. Later suites leave these out, and count their results."""
+        """Run `make test`, with the tests that are marked `medium`. Later suites leave them out, and count them."""
         with pytest_run() as run:
             _say("make test")
             arguments = shlex.join([*run.options, "-m", "fast"])
