@@ -2,7 +2,7 @@
 Each may be empty.
 
 It prints JSON, or ends with one line on what is wrong. It changes nothing, and is a program so that it can run as the
-agent's user.
+agent's user. The exit status is 3 if libvirt fails, and 1 for a refusal.
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ if __name__ == "__main__":
     try:
         print(json.dumps(probe(wanted_uri, *sys.argv[2:])))
     except libvirt.libvirtError as error:
-        sys.exit(f"libvirt does not answer at {wanted_uri}: {' '.join(str(error).split())}")
+        print(f"libvirt does not answer at {wanted_uri}: {' '.join(str(error).split())}", file=sys.stderr)
+        sys.exit(3)
     except Refused as error:
         sys.exit(str(error))
