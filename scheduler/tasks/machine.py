@@ -161,9 +161,9 @@ def transition(
 
 
 def cancel(task: TaskRecord, now_s: float) -> TaskRecord:
-    """The task given up where it stands; whoever cancelled it tidies up."""
+    """Return the task as given up where it stands, and marked as cancelled. Whoever cancelled it tidies up."""
     data = dataclasses.replace(task.data, reason="cancelled")
-    return _close(dataclasses.replace(task, data=data), TaskState.FAILED, now_s)
+    return _close(dataclasses.replace(task, data=data, cancelled=True), TaskState.FAILED, now_s)
 
 
 def backoff_s(attempt: int) -> float:

@@ -22,6 +22,7 @@ from scheduler.transactions.operations import WrongStateForThis
 
 _KINDS: Final = ("migrate", "evacuate", "failover", "resize")
 _ABORTED: Final = "the move was aborted"
+"""Stored tasks say only by this error that they were aborted, so its words must not change."""
 
 
 class MigrationKind(Enum):
