@@ -481,7 +481,8 @@ RENAMED = {
         "finish": "ringstead.commands.cloud.session.finish",
         "size_text": "ringstead.settings.sizes.short_size_text",
         **_now_in("ringstead.commands.cloud.options", "cloud_command project_option storage_option wait_option"),
-        **_now_in("ringstead.commands.cloud.printing", "say short show_list show_pairs state_text table"),
+        **_now_in("ringstead.commands.cloud.printing", "say short show_pairs state_text"),
+        **_now_in("old_imports.members.commands", "show_list table"),
         **_now_in("ringstead.commands.sizes", "LIMIT SIZE BinarySize"),
     },
     "ringstead.commands.cloud.compute.servers": {

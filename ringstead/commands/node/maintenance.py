@@ -18,7 +18,7 @@ import json
 import time
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -26,7 +26,7 @@ from proxy.monitoring.health.names import listed
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import run_command
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.following import Progress
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.groups import Group
 from ringstead.commands.node.session import connected, survey, this_node
 from ringstead.commands.options import json_option
@@ -35,9 +35,15 @@ from ringstead.health.loss import may_stop
 from ringstead.node.controllers.roles import ControllerState, ask_controller, list_controllers
 from ringstead.node.maintenance import CONFIRM_S, POLL_S, Permission
 from ringstead_common.waiting import pause, polls
-from scheduler.requests.base import Request
+from scheduler.requests.base import AnswerJson, Request
 from scheduler.requests.hosts import BeginMaintenance, CheckMaintenance, EndMaintenance, ShowMaintenance
 from scheduler.requests.tasks import WaitForTask
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.hosts import MaintenanceEndJson
+    from scheduler.answers.as_json.tasks import TaskJson
+
+T = TypeVar("T")
 
 DOUBT_S: Final = 15.0
 """How long the check waits for a yes. The node that was in maintenance before may have only just returned."""
@@ -210,9 +216,9 @@ class _Maintenance:
                 raise RingsteadError("; ".join(self._ask(CheckMaintenance)) or task["error"])
             if task["state"] == "open":
                 return f"servers are moving away{_names(host['running'])}"
-            return (
-                f"routers and load balancers are moving away ({host['router_count']})" if host["router_count"] else ""
-            )
+            if host["router_count"]:
+                return f"routers and load balancers are moving away ({host['router_count']})"
+            return ""
 
         if self._is_host:
             self.wait(why_not)
@@ -259,14 +265,19 @@ class _Maintenance:
 
     def refill(self) -> None:
         """Wait for the servers that return. Those that cannot are noted, and the controller tries again later."""
-        returns: dict[str, Any] = {}
+        returns: MaintenanceEndJson | None = None
 
         def why_not() -> str:
-            returns.update(returns or self._ask(EndMaintenance))
-            task = self._task(returns["task_id"]) if returns["task_id"] else {}
-            if task.get("state") == "open":
+            nonlocal returns
+            if returns is None:
+                returns = self._ask(EndMaintenance)
+            task = self._task(returns["task_id"]) if returns["task_id"] else None
+            if task and task["state"] == "open":
                 return f"servers are moving back{_names(self._ask(ShowMaintenance)['away'])}"
-            self._notes += returns["obstacles"] or filter(None, [task.get("error")])
+            if returns["obstacles"]:
+                self._notes += returns["obstacles"]
+            elif task and task["error"]:
+                self._notes.append(task["error"])
             return ""
 
         if self._is_host:
@@ -285,10 +296,12 @@ class _Maintenance:
         key_file = self._node.directory.key_file
         run_command(lambda: ask_controller(self.member, key_file, "controller.step_down", **arguments))
 
-    def _ask(self, request: Callable[[str], Request[Any]]) -> Any:
+    def _ask(self, request: Callable[[str], Request[Any, AnswerJson[T]]]) -> T:
+        """Send the controller a request about this node's host, and return the answer."""
         return self._controller.send(request(self.member.name))["answer"]
 
-    def _task(self, task_id: int) -> Any:
+    def _task(self, task_id: int) -> TaskJson:
+        """Return a task's state, after waiting half a second for its end."""
         return self._controller.send(WaitForTask(task_id=task_id, within_s=0.5))["task"]
 
 
