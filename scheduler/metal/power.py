@@ -19,7 +19,7 @@ from scheduler.transactions.operations import WrongStateForThis
 _STOPPING: Final = trio.lowlevel.RunVar[trio.Lock | None]("stopping", None)
 
 
-def site_of(tools: Tools) -> MachineServices:
+def services_of(tools: Tools) -> MachineServices:
     """Return the controller's access to its cluster. Raises WrongStateForThis if it runs without one."""
     if tools.site is None:
         raise WrongStateForThis(
@@ -62,7 +62,7 @@ async def stop_if_allowed(
     lock = nodes_lock if node else trio.Lock()  # a machine that is no node waits for nobody
     async with lock:
         if node:
-            reason = await site_of(tools).why_not_stop(node.name, loses_system=loses_system)
+            reason = await services_of(tools).why_not_stop(node.name, loses_system=loses_system)
             if reason:
                 raise WrongStateForThis(f"machine {machine.name} is node {node.name}, which may not stop: {reason}")
         if stop is not None:

@@ -142,7 +142,7 @@ class BootService:
         if own is None:
             await self._stop_dnsmasq()
             await self._store_leases()
-        await self._enter(str(own.ip) if own else "")
+        await self._register_address(str(own.ip) if own else "")
         share = self._share(settings)
         is_proxy = settings is not None and not settings.first
         if settings and installer and own and (is_proxy or share is not None):
@@ -204,7 +204,7 @@ class BootService:
         """Tell whether the node of this number was once a member of the cluster, and is none now."""
         return number < self._cluster.next_number and self._cluster.numbered(number) is None
 
-    async def _enter(self, address: str) -> None:
+    async def _register_address(self, address: str) -> None:
         """Store this node's address on the boot network in the record, with a share if one is free. Empty gives both up."""
         enter = partial(Netboot.with_node, number=self._node.member.number, address=address, has_left=self._has_left)
         if enter(self._record) != self._record:

@@ -145,7 +145,7 @@ def write_image(order: WriteImage, machine: Machine, cluster: Cluster, progress:
             writer.zero(at, size_bytes)
             writer.flush()
             progress.advance(size_bytes)
-        _forget_backup(target, table, order.disk_bytes)
+        _zero_old_gpt_backup(target, table, order.disk_bytes)
         for place, content in zip(places, drives, strict=True):
             target.put(place.at, content.ljust(place.size_bytes, b"\0"))
         machine.make_bootable(target, table, progress)
@@ -173,7 +173,7 @@ def _read_ahead(order: WriteImage, cluster: Cluster, progress: Progress) -> tupl
     return layout, bytes(head)
 
 
-def _forget_backup(target: Drive, table: Table, image_bytes: int) -> None:
+def _zero_old_gpt_backup(target: Drive, table: Table, image_bytes: int) -> None:
     """Zero the image's backup GPT header, unless a partition may reach it. Recovery tools would find it in mid-disk."""
     ends = [each.at + each.size_bytes for each in table.partitions() if each.at < image_bytes]
     used_bytes = max([HEAD_BYTES, *ends])
@@ -209,7 +209,7 @@ def install_node(order: InstallNode, machine: Machine, cluster: Cluster, secret:
         streaming.download_compressed(cluster, order.system, progress, writer)
         writer.flush()
         table = Table(bytes(writer.head), target.disk.size_bytes)
-        _forget_backup(target, table, SYSTEM_BYTES)
+        _zero_old_gpt_backup(target, table, SYSTEM_BYTES)
         table.make_unique()
         progress.begin("setting up the system")
         *_, efi, root = table.partitions()

@@ -37,7 +37,7 @@ from scheduler.metal.machines import change_check, is_uefi, read_check
 from scheduler.metal.tasks import marks, sightings
 from scheduler.metal.tasks.booting import find_installer
 from scheduler.metal.tasks.sightings import Sighting
-from scheduler.metal.tasks.work import ATTEMPTS_MAX, POLL_S, MachineStage, action
+from scheduler.metal.tasks.stage import ATTEMPTS_MAX, POLL_S, MachineStage, action
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import Check, CheckResult, InstallerRecord
 from scheduler.tasks.machine import DONE, FAILED, Event, Go, Stage
@@ -63,7 +63,7 @@ class _StepFailed(Exception):
 class _Trial:
     """One stage of a check. `step` is where its result is entered."""
 
-    work: MachineStage
+    stage: MachineStage
     step: Step
     data: CheckData
     login: BmcLogin
@@ -74,21 +74,21 @@ class _Trial:
 
     def passed(self, detail: str = "", data: CheckData | None = None, *changes: Change) -> Outcome:
         """Return the outcome that enters this step as passed, and also stores `data` and `changes`."""
-        entry = _entry(self.work, self.step, CheckResult.PASSED, detail)
+        entry = _result_change(self.stage, self.step, CheckResult.PASSED, detail)
         return Outcome(data=data or CheckData(), changes=[*changes, entry])
 
     async def read_check(self) -> Check:
         """Read the check's report afresh. It also tells of an abort."""
-        return await self.work.job.tools.database.look_up(partial(read_check, machine_id=self.work.machine.id))
+        return await self.stage.job.tools.database.look_up(partial(read_check, machine_id=self.stage.machine.id))
 
 
 _Try = Callable[[_Trial], Awaitable[Outcome]]
 
 
-def _entry(work: MachineStage, step: Step, result: CheckResult, detail: str) -> Change:
+def _result_change(stage: MachineStage, step: Step, result: CheckResult, detail: str) -> Change:
     """Return the change that enters a step's result into the machine's report."""
     enter = partial(with_result, step=step, result=result, detail=detail)
-    return lambda connection: change_check(connection, work.machine.id, enter)
+    return lambda connection: change_check(connection, stage.machine.id, enter)
 
 
 def _tries(step: Step, way: str = "", *, tidies: bool = False) -> Callable[[_Try], Action]:
@@ -100,26 +100,26 @@ def _tries(step: Step, way: str = "", *, tidies: bool = False) -> Callable[[_Try
 
     def decorate(attempt: _Try) -> Action:
         @wraps(attempt, assigned=("__name__", "__doc__"))
-        async def perform(work: MachineStage) -> Outcome:
-            data = CheckData.of(work.data)
+        async def perform(stage: MachineStage) -> Outcome:
+            data = CheckData.of(stage.data)
             if way and way not in data.ways:
                 return Outcome(Event.NEXT)
-            if work.login is None:
+            if stage.login is None:
                 raise WrongStateForThis("its BMC was removed")
-            await marks.claim(work.site, work.machine.id, data)
-            await work.commit()
-            trial = _Trial(work, step, data, work.login)
+            await marks.claim(stage.services, stage.machine.id, data)
+            await stage.commit()
+            trial = _Trial(stage, step, data, stage.login)
             if not tidies and (await trial.read_check()).is_stopping:
                 return Outcome(Event.IMPOSSIBLE, ABORTED)
             try:
                 return await attempt(trial)
             except (BmcError, _StepFailed) as error:
                 tries_max = ATTEMPTS_MAX if tidies else TRIES_MAX
-                has_tries = work.job.task.attempt + 1 < tries_max
+                has_tries = stage.job.task.attempt + 1 < tries_max
                 is_final = isinstance(error, BmcRefusal | _StepFailed)
                 if has_tries and not is_final:
                     raise
-                return Outcome(Event.NEXT, changes=[_entry(work, step, CheckResult.FAILED, str(error))])
+                return Outcome(Event.NEXT, changes=[_result_change(stage, step, CheckResult.FAILED, str(error))])
 
         return action(perform)
 
@@ -151,25 +151,25 @@ async def read_bmc(trial: _Trial) -> Outcome:
     )
     state = "on" if is_on else "off"
     detail = f"it is {state}; {_override_text(device, is_persistent=is_persistent)}"
-    return trial.passed(detail, found, trial.work.change(power=state))
+    return trial.passed(detail, found, trial.stage.change(power=state))
 
 
 async def _switch_off(trial: _Trial) -> Outcome:
     """Cut the power, and note the installers that have called so far: the next new one is this machine's."""
-    work = trial.work
-    tools = work.job.tools
+    stage = trial.stage
+    tools = stage.job.tools
     was_off = await trial.bmc.is_off()
-    await work.commit(work.change(approved_key=""))
+    await stage.commit(stage.change(approved_key=""))
     await power.power_off(trial.login)
     known = await tools.database.transact(lambda connection: store.all_of(connection, InstallerRecord))
 
     def forget_boot(connection: Connection) -> None:
-        for installer in Fleet.read(connection, tools.now_s()).claimants.get(work.machine.id, ()):
+        for installer in Fleet.read(connection, tools.now_s()).claimants.get(stage.machine.id, ()):
             installers.note_ended(connection, installer)
-        change_check(connection, work.machine.id, lambda check: replace(check, has_asked_network=False))
+        change_check(connection, stage.machine.id, lambda check: replace(check, has_asked_network=False))
 
     data = CheckData(key="", earlier_calls={each.id: each.call_count for each in known}, has_taken_power=True)
-    changes = [forget_boot, work.change(power="off")]
+    changes = [forget_boot, stage.change(power="off")]
     was_seen_on = bool(trial.data.key) if trial.data.has_taken_power else trial.data.was_on
     if was_off and not was_seen_on:  # so no power was cut, not even by a controller that has died in this stage
         return Outcome(data=data, changes=changes)
@@ -178,7 +178,7 @@ async def _switch_off(trial: _Trial) -> Outcome:
 
 async def _switch_on(trial: _Trial) -> Outcome:
     await power.power_on(trial.login)
-    return trial.passed("", None, trial.work.change(power="on"))
+    return trial.passed("", None, trial.stage.change(power="on"))
 
 
 @_tries(Step.POWER_OFF)
@@ -211,12 +211,12 @@ async def boot_from_media(trial: _Trial) -> Outcome:
 
 async def _set_device(trial: _Trial, device: str) -> None:
     """Set the boot device for the next boot only."""
-    await trial.bmc.set_boot_device(device, is_persistent=False, is_uefi=is_uefi(trial.work.machine))
+    await trial.bmc.set_boot_device(device, is_persistent=False, is_uefi=is_uefi(trial.stage.machine))
 
 
 async def _before_boot(trial: _Trial, device: str) -> CheckData:
     """Return the data that later sightings are compared with: the boot device, and what was served to the machine so far."""
-    served = await sightings.served_count(trial.work, device)
+    served = await sightings.served_count(trial.stage, device)
     baseline = _UNCOUNTED if served is None else served
     return CheckData(boot_device=device, earlier_served=baseline, sighting="")
 
@@ -227,7 +227,7 @@ async def choose_disk(trial: _Trial) -> Outcome:
 
     An installation asks for this only after it has written the disks.
     """
-    await power.prefer_disk(trial.bmc, is_uefi=is_uefi(trial.work.machine))
+    await power.prefer_disk(trial.bmc, is_uefi=is_uefi(trial.stage.machine))
     return trial.passed()
 
 
@@ -241,7 +241,7 @@ async def choose_network(trial: _Trial) -> Outcome:
 @_tries(Step.INSERT)
 async def insert_installer(trial: _Trial) -> Outcome:
     """Put the installer's ISO into the BMC's virtual CD drive."""
-    url = (await trial.work.site.boot_service()).iso_url
+    url = (await trial.stage.services.boot_service()).iso_url
     if not url:
         raise _StepFailed("no node serves the installer; see `ringstead machine netboot show`")
     data = await _before_boot(trial, "cdrom")  # some BMCs download the image now
@@ -298,7 +298,7 @@ async def _watch_boot(trial: _Trial) -> Outcome:
 
     It returns only after an abort. It runs beside `_await_call`, which cancels it when the installer calls.
     """
-    sighting = await sightings.see(trial.work, trial.login)
+    sighting = await sightings.observe(trial.stage, trial.login)
     shows_override = sighting.override == (sighting.device, False)
     since_s = looked_s = trio.current_time()
     has_asked = False
@@ -312,7 +312,7 @@ async def _watch_boot(trial: _Trial) -> Outcome:
             since_s = now_s
             has_asked = True
         if now_s - looked_s >= LOOK_S:
-            sighting = await sightings.see(trial.work, trial.login)
+            sighting = await sightings.observe(trial.stage, trial.login)
             looked_s = now_s
         if shows_override and sighting.override == ("", False):
             used_s = min(used_s, now_s)
@@ -332,7 +332,7 @@ async def _watch_boot(trial: _Trial) -> Outcome:
 async def _await_call(trial: _Trial) -> Outcome:
     """Wait for the installer's first call, as an installation does, and pass the step with its key. Raises _StepFailed."""
     try:
-        found = await find_installer(trial.work.job)
+        found = await find_installer(trial.stage.job)
     except WrongStateForThis as error:
         raise _StepFailed(str(error)) from None
     data = CheckData.of(found.data)
@@ -404,7 +404,7 @@ async def restore_device(trial: _Trial) -> Outcome:
     data = trial.data
     bmc = trial.bmc
     if data.has_taken_power and data.earlier_device:
-        uefi = is_uefi(trial.work.machine)
+        uefi = is_uefi(trial.stage.machine)
         await bmc.set_boot_device(data.earlier_device, is_persistent=data.was_persistent, is_uefi=uefi)
     elif data.has_taken_power:
         await bmc.clear_boot_device()
@@ -426,19 +426,19 @@ async def restore_power(trial: _Trial) -> Outcome:
     detail = f"it is {state}"
     if data.was_on and state == "off":
         detail += "; the next command starts its installer again"
-    return trial.passed(detail, None, trial.work.change(power=state))
+    return trial.passed(detail, None, trial.stage.change(power=state))
 
 
 @action
-async def give_verdict(work: MachineStage) -> Outcome:
+async def give_verdict(stage: MachineStage) -> Outcome:
     """Close the machine's mark, and fail the task unless each step has passed or does not apply."""
-    await marks.close(work.site, work.machine.id, work.data)
-    check = await work.job.tools.database.look_up(partial(read_check, machine_id=work.machine.id))
-    fault = fault_of(check, work.data.reason)
+    await marks.close(stage.services, stage.machine.id, stage.data)
+    check = await stage.job.tools.database.look_up(partial(read_check, machine_id=stage.machine.id))
+    fault = fault_of(check, stage.data.reason)
     return Outcome(Event.IMPOSSIBLE, fault) if fault else Outcome()
 
 
-def _stage(act: Action, words: str, then: str, instead: str = "", interrupted: str = "stop") -> Stage[Action]:
+def _step_stage(act: Action, words: str, then: str, instead: str = "", interrupted: str = "stop") -> Stage[Action]:
     """Make a stage of the check. `words` describe it to the operator, and the stage `then` follows its success.
 
     `instead` follows a step that fails or is left out. `interrupted` follows an abort, and a failure without `instead`.
@@ -447,29 +447,29 @@ def _stage(act: Action, words: str, then: str, instead: str = "", interrupted: s
     return Stage(act, on, Go(interrupted), ATTEMPTS_MAX, Event.IMPOSSIBLE, words, changes_pool=False)
 
 
-def _tidy(act: Action, words: str, then: str) -> Stage[Action]:
+def _tidying_stage(act: Action, words: str, then: str) -> Stage[Action]:
     """Make a stage that restores something. `then` follows it, whether it works or not."""
-    return _stage(act, words, then, interrupted=then)
+    return _step_stage(act, words, then, interrupted=then)
 
 
 _VERDICTS: Final = {Event.OK: Go(DONE), Event.IMPOSSIBLE: Go(FAILED)}
 STAGES: Final = {
-    "login": _stage(read_bmc, "asking its BMC", "off", interrupted="finish"),
-    "off": _stage(take_power, "switching it off", "disk"),
-    "disk": _stage(choose_disk, "setting the boot device to disk", "pxe", "pxe"),
-    "pxe": _stage(choose_network, "setting the boot device to pxe", "boot", "media-off"),
+    "login": _step_stage(read_bmc, "asking its BMC", "off", interrupted="finish"),
+    "off": _step_stage(take_power, "switching it off", "disk"),
+    "disk": _step_stage(choose_disk, "setting the boot device to disk", "pxe", "pxe"),
+    "pxe": _step_stage(choose_network, "setting the boot device to pxe", "boot", "media-off"),
     # Only in stages of these two names does a machine get the installer from the network.
-    "boot": _stage(boot_from_network, "switching it on", "call"),
-    "call": _stage(await_network_call, "waiting for the installer from the network", "media-off", "media-off"),
-    "media-off": _stage(stop_for_media, "switching it off", "media"),
-    "media": _stage(insert_installer, "inserting virtual media", "cdrom"),
-    "cdrom": _stage(choose_media, "setting the boot device to cdrom", "media-boot"),
-    "media-boot": _stage(boot_from_media, "switching it on", "media-call"),
-    "media-call": _stage(await_media_call, "waiting for the installer from virtual media", "stop"),
-    "stop": _tidy(stop_checked, "ending the installer", "restore"),
+    "boot": _step_stage(boot_from_network, "switching it on", "call"),
+    "call": _step_stage(await_network_call, "waiting for the installer from the network", "media-off", "media-off"),
+    "media-off": _step_stage(stop_for_media, "switching it off", "media"),
+    "media": _step_stage(insert_installer, "inserting virtual media", "cdrom"),
+    "cdrom": _step_stage(choose_media, "setting the boot device to cdrom", "media-boot"),
+    "media-boot": _step_stage(boot_from_media, "switching it on", "media-call"),
+    "media-call": _step_stage(await_media_call, "waiting for the installer from virtual media", "stop"),
+    "stop": _tidying_stage(stop_checked, "ending the installer", "restore"),
     # In an installation's order, so that the boot device never names an empty drive.
-    "restore": _tidy(restore_device, "restoring the boot device", "eject"),
-    "eject": _tidy(eject_installer, "ejecting virtual media", "power"),
-    "power": _tidy(restore_power, "restoring the power", "finish"),
+    "restore": _tidying_stage(restore_device, "restoring the boot device", "eject"),
+    "eject": _tidying_stage(eject_installer, "ejecting virtual media", "power"),
+    "power": _tidying_stage(restore_power, "restoring the power", "finish"),
     "finish": Stage(give_verdict, _VERDICTS, Go("itself"), None, Event.IMPOSSIBLE, "finishing", changes_pool=False),
 }

@@ -11,11 +11,11 @@ from sqlalchemy import Connection
 
 from scheduler.metal import check_report, installers
 from scheduler.metal.machines import change_machine
-from scheduler.metal.power import site_of
+from scheduler.metal.power import services_of
 from scheduler.metal.tasks import checking, marks
 from scheduler.metal.tasks.booting import end_installer, find_installer, start_installer, start_system
 from scheduler.metal.tasks.joining import join_cluster
-from scheduler.metal.tasks.work import ATTEMPTS_MAX
+from scheduler.metal.tasks.stage import ATTEMPTS_MAX
 from scheduler.metal.tasks.writing import await_image, erase_disks, install_node, write_image
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord, MachineState, NodeSetup
@@ -33,7 +33,7 @@ _UNCHANGED: Final = "its system is unchanged, and `ringstead machine power {} cy
 
 async def close_mark(job: Job) -> Outcome:
     """Close the machine's mark, so that no copy of this task can act again. It is each task's last stage."""
-    await marks.close(site_of(job.tools), job.task.subject, job.data(MachineData))
+    await marks.close(services_of(job.tools), job.task.subject, job.data(MachineData))
     return Outcome()
 
 

@@ -30,20 +30,20 @@ class Outdated(WrongStateForThis):
         )
 
 
-async def claim(site: MachineServices, machine_id: str, data: MachineData, key: str = "") -> None:
+async def claim(services: MachineServices, machine_id: str, data: MachineData, key: str = "") -> None:
     """Move the machine's mark on, so that this task may switch the power or, with `key`, give orders to that installer.
 
     A mark that is there already stays. Raises Outdated if the mark belongs to other work, and SiteUnavailable.
     """
     old = data.nonce if key else data.earlier_mark
     new = f"{data.nonce}/{key}" if key else data.nonce
-    if await site.swap_mark(machine_id, old, new) != new:
+    if await services.swap_mark(machine_id, old, new) != new:
         raise Outdated
 
 
-async def close(site: MachineServices, machine_id: str, data: MachineData) -> None:
+async def close(services: MachineServices, machine_id: str, data: MachineData) -> None:
     """Mark the task as ended, so that no copy of it can act again. A later task's mark stays. Raises SiteUnavailable."""
     ended = f"{data.nonce}/ended"
-    mark = await site.read_mark(machine_id)
+    mark = await services.read_mark(machine_id)
     while mark != ended and (mark == data.earlier_mark or mark.partition("/")[0] == data.nonce):
-        mark = await site.swap_mark(machine_id, mark, ended)
+        mark = await services.swap_mark(machine_id, mark, ended)

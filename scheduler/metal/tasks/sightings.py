@@ -17,7 +17,7 @@ from typing import Final
 
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
-from scheduler.metal.tasks.work import MachineStage
+from scheduler.metal.tasks.stage import MachineStage
 from scheduler.tasks.machine_site import SiteUnavailable
 
 FIRST_S: Final = 180.0
@@ -95,39 +95,39 @@ class Sighting:
         )
 
 
-async def served_count(work: MachineStage, device: str) -> int | None:
+async def served_count(stage: MachineStage, device: str) -> int | None:
     """Ask the boot servers what they have given to this machine so far. None if they can't tell.
 
     For `pxe` that is a number of scripts, and for `cdrom` the bytes of the ISO that its BMC has read.
     """
     clients = []
     if device == "pxe":
-        fleet = await work.fleet()
-        clients = [mac for mac, owner in fleet.macs.items() if owner == work.machine.id]
-    elif work.login:
+        fleet = await stage.fleet()
+        clients = [mac for mac, owner in fleet.macs.items() if owner == stage.machine.id]
+    elif stage.login:
         with suppress(ValueError):  # the servers know a BMC only by its address
-            clients = [str(ip_address(work.login.address.host))]
+            clients = [str(ip_address(stage.login.address.host))]
     if clients:
         with suppress(SiteUnavailable):
-            return await work.site.served_count(clients)
+            return await stage.services.served_count(clients)
     return None
 
 
-async def look(work: MachineStage) -> str:
+async def describe_boot(stage: MachineStage) -> str:
     """Describe how far the boot has come; empty unless the machine's BMC has started it."""
-    if work.login is None or not work.data.boot_device:
+    if stage.login is None or not stage.data.boot_device:
         return ""
-    return (await see(work, work.login)).text()
+    return (await observe(stage, stage.login)).text()
 
 
-async def see(work: MachineStage, login: BmcLogin) -> Sighting:
+async def observe(stage: MachineStage, login: BmcLogin) -> Sighting:
     """Ask the BMC and the boot servers how far the boot has come, for a machine that its BMC has started."""
-    device = work.data.boot_device
+    device = stage.data.boot_device
     override = None
     with suppress(BmcError):
         override = await power.connect(login).boot_device()
-    before = work.data.earlier_served
-    now = await served_count(work, device)
+    before = stage.data.earlier_served
+    now = await served_count(stage, device)
     if now is None or before is None or now < before:  # a restart resets the count
         return Sighting(device, override, None)
     return Sighting(device, override, now - before)

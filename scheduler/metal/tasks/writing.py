@@ -20,7 +20,7 @@ from scheduler.metal.join_plan import JoinPlanner
 from scheduler.metal.last_copies import unreported_owners
 from scheduler.metal.machines import node_of, record_inventory
 from scheduler.metal.tasks import marks
-from scheduler.metal.tasks.work import POLL_S, SILENT_S_MAX, MachineStage, Silence, action
+from scheduler.metal.tasks.stage import POLL_S, SILENT_S_MAX, MachineStage, Silence, action
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, NodeSetup
 from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord, Transfer, VolumeRecord
@@ -46,69 +46,69 @@ def check_image(image: ImageRecord, inventory: Inventory | None) -> None:
         )
 
 
-async def _image(work: MachineStage) -> ImageRecord:
+async def _image(stage: MachineStage) -> ImageRecord:
     """Read the record of the image that the task deploys."""
-    return await work.job.tools.database.look_up(lambda each: store.get(each, ImageRecord, work.data.image))
+    return await stage.job.tools.database.look_up(lambda each: store.get(each, ImageRecord, stage.data.image))
 
 
 @action
-async def await_image(work: MachineStage) -> Outcome:
+async def await_image(stage: MachineStage) -> Outcome:
     """Wait until the task's image is uploaded or imported, and check that it suits the machine."""
     with trio.move_on_after(IMPORT_S_MAX):
         async for _ in polls(math.inf, POLL_S):
-            image = await _image(work)
+            image = await _image(stage)
             if image.state is ImageState.READY:
-                check_image(image, work.machine.hardware.inventory)
+                check_image(image, stage.machine.hardware.inventory)
                 return Outcome()
             check_image(image, None)
     raise WrongStateForThis(f"its image did not arrive within {IMPORT_S_MAX / 3600:.0f} hours")
 
 
-async def _consent(work: MachineStage) -> Consent:
+async def _consent(stage: MachineStage) -> Consent:
     """Return what a deployment or an erasure may overwrite. Raises WrongStateForThis if the machine is a node."""
-    nodes = await work.site.nodes()
-    if node := node_of(work.machine, nodes):
+    nodes = await stage.services.nodes()
+    if node := node_of(stage.machine, nodes):
         raise WrongStateForThis(f"it is node {node.name}; let that leave the cluster first")
-    return Consent.of(work.machine, nodes, work.data.erase_devices)
+    return Consent.of(stage.machine, nodes, stage.data.erase_devices)
 
 
 @action
-async def write_image(work: MachineStage) -> Outcome:
+async def write_image(stage: MachineStage) -> Outcome:
     """Have the installer write the image and the config drives to the chosen disk, and wait until it has."""
 
     async def order(inventory: Inventory) -> Order:
-        image = await _image(work)
+        image = await _image(stage)
         check_image(image, inventory)
-        consent = await _consent(work)
-        disk = consent.approve(inventory, work.data.disks[0], image.disk_bytes + ROOM_BYTES)
-        drives = open_drives(work.secrets, work.data.drives)
-        write = WriteImage(disk, work.site.download(image), image.format, image.disk_bytes, drives)
-        return Order(work.order_id("write"), write_image=write)
+        consent = await _consent(stage)
+        disk = consent.approve(inventory, stage.data.disks[0], image.disk_bytes + ROOM_BYTES)
+        drives = open_drives(stage.secrets, stage.data.drives)
+        write = WriteImage(disk, stage.services.download(image), image.format, image.disk_bytes, drives)
+        return Order(stage.order_id("write"), write_image=write)
 
-    return await _carry_out(work, order)
+    return await _carry_out(stage, order)
 
 
 @action
-async def erase_disks(work: MachineStage) -> Outcome:
+async def erase_disks(stage: MachineStage) -> Outcome:
     """Have the installer erase the task's disks, and wait until it has."""
 
     async def order(inventory: Inventory) -> Order:
-        consent = await _consent(work)
-        disks = tuple(consent.approve(inventory, serial) for serial in work.data.disks)
-        return Order(work.order_id("write"), erase=Erase(disks, work.data.is_quick))
+        consent = await _consent(stage)
+        disks = tuple(consent.approve(inventory, serial) for serial in stage.data.disks)
+        return Order(stage.order_id("write"), erase=Erase(disks, stage.data.is_quick))
 
-    return await _carry_out(work, order)
+    return await _carry_out(stage, order)
 
 
 @action
-async def install_node(work: MachineStage) -> Outcome:
+async def install_node(stage: MachineStage) -> Outcome:
     """Have the installer write a node's system and format its data disks, and wait until it has."""
 
     async def order(inventory: Inventory) -> Order:
-        setup = work.data.setup or NodeSetup()
-        nodes = await work.site.nodes()
-        service = await work.site.boot_service()
-        planner = JoinPlanner(work.machine, inventory, nodes, service, work.data.erase_devices, setup.replaces)
+        setup = stage.data.setup or NodeSetup()
+        nodes = await stage.services.nodes()
+        service = await stage.services.boot_service()
+        planner = JoinPlanner(stage.machine, inventory, nodes, service, stage.data.erase_devices, setup.replaces)
         own = planner.own
         if own and own.is_up:
             raise WrongStateForThis(
@@ -117,22 +117,22 @@ async def install_node(work: MachineStage) -> Outcome:
         install = planner.order(setup)
         systems = planner.old_systems(setup)
         if own and own.is_host and systems:
-            reason = await _why_last_copies(work, own.name)
+            reason = await _why_last_copies(stage, own.name)
             if reason:
                 raise WrongStateForThis(
                     f"disk {systems[0]} may have the last copy of a server's disk: {reason}; "
                     "follow `ringstead status`, or use another disk"
                 )
-        return Order(work.order_id("write"), install_node=install)
+        return Order(stage.order_id("write"), install_node=install)
 
-    return await _carry_out(work, order)
+    return await _carry_out(stage, order)
 
 
-async def _why_last_copies(work: MachineStage, node: str) -> str:
+async def _why_last_copies(stage: MachineStage, node: str) -> str:
     """Say why a host that is down may have the last copy of a disk on the ring. Empty if it has not."""
-    if reason := await work.site.why_last_copies(node):
+    if reason := await stage.services.why_last_copies(node):
         return reason
-    tools = work.job.tools
+    tools = stage.job.tools
     claims = await tools.database.block(lambda: list(tools.claims.all()))
     inventories = [link.inventory for link in tools.pools.links.values() if link.inventory is not None]
     owners = unreported_owners(claims, inventories)
@@ -149,48 +149,48 @@ async def _why_last_copies(work: MachineStage, node: str) -> str:
     return f"no other host has the disk of {owner} (delete that if it is lost)"
 
 
-async def _carry_out(work: MachineStage, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:
+async def _carry_out(stage: MachineStage, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:
     """Give the installer the order that `make` returns for its inventory, and follow it to its end.
 
     An order that was given already is only followed. Raises WrongStateForThis if it fails, or its installer is lost.
     """
-    installer = await work.installer()
-    order_id = work.order_id("write")
-    await marks.claim(work.site, work.machine.id, work.data, installer.id)
+    installer = await stage.installer()
+    order_id = stage.order_id("write")
+    await marks.claim(stage.services, stage.machine.id, stage.data, installer.id)
     if installer.order_id != order_id:  # a restored database gives it again, and the installer knows its id
         if installer.status.report.order_id != order_id:
-            check_still_empty(installer.status.inventory, work.data.empty_disks)
+            check_still_empty(installer.status.inventory, stage.data.empty_disks)
         order = await make(installer.status.inventory)
-        await work.give(order, _as_written(work))
-    installer = await _follow(work, installer, order_id)
+        await stage.give_order(order, _as_written(stage))
+    installer = await _follow(stage, installer, order_id)
     report = installer.status.report
-    tools = work.job.tools
+    tools = stage.job.tools
 
     def record(connection: Connection) -> None:
-        record_inventory(connection, work.machine.id, installer.status.inventory, tools.now_s(), tools.new_id)
+        record_inventory(connection, stage.machine.id, installer.status.inventory, tools.now_s(), tools.new_id)
 
     changes: list[Change] = [record]
     if report.error and report.is_untouched:  # this undoes `_as_written`
-        earlier = work.data.earlier
-        changes.append(work.change(disks=earlier.disks, image_id=earlier.image_id, setup=earlier.setup, written_by=""))
-    await work.commit(*changes)
+        earlier = stage.data.earlier
+        changes.append(stage.change(disks=earlier.disks, image_id=earlier.image_id, setup=earlier.setup, written_by=""))
+    await stage.commit(*changes)
     if report.error:
         raise WrongStateForThis(report.error)
     return Outcome()
 
 
-def _as_written(work: MachineStage) -> Change:
+def _as_written(stage: MachineStage) -> Change:
     """Return the change that records the task's disks as written, with their image or setup. It goes with the order."""
-    data = work.data
-    disks = tuple(dict.fromkeys((*work.machine.disks, *data.disks)))
+    data = stage.data
+    disks = tuple(dict.fromkeys((*stage.machine.disks, *data.disks)))
     changes: dict[str, object] = {"disks": disks, "image_id": data.image, "written_by": data.nonce}
     if data.setup:
         stays_node = bool(data.node) and data.setup.address == data.earlier.setup.address
         changes["setup"] = replace(data.setup, is_invited=stays_node)
-    return work.change(**changes)
+    return stage.change(**changes)
 
 
-async def _follow(work: MachineStage, installer: InstallerRecord, order_id: str) -> InstallerRecord:
+async def _follow(stage: MachineStage, installer: InstallerRecord, order_id: str) -> InstallerRecord:
     """Pass an order's progress on to the task until the installer reports its end. Return the installer's record then."""
     silence = Silence()
     while True:
@@ -199,24 +199,24 @@ async def _follow(work: MachineStage, installer: InstallerRecord, order_id: str)
             if report.is_ended:
                 return installer
             if report.total_bytes:
-                work.job.progress(report.done_bytes / report.total_bytes)
-        await _check_alive(work, installer, silence)
+                stage.job.progress(report.done_bytes / report.total_bytes)
+        await _check_alive(stage, installer, silence)
         await trio.sleep(POLL_S)
-        installer = await work.installer()
+        installer = await stage.installer()
 
 
-async def _check_alive(work: MachineStage, installer: InstallerRecord, silence: Silence) -> None:
+async def _check_alive(stage: MachineStage, installer: InstallerRecord, silence: Silence) -> None:
     """Raise WrongStateForThis if the installer has stopped calling, or its machine has lost power or restarted."""
     what = ""
     if silence.measure(installer) >= SILENT_S_MAX:
         what = "its installer stopped calling"
     if silence.is_in_doubt():
-        if await work.is_off():
+        if await stage.is_off():
             what = "it lost power"
-            await work.commit(lambda connection: installers.note_ended(connection, installer))
+            await stage.commit(lambda connection: installers.note_ended(connection, installer))
         else:
-            fleet = await work.fleet()
-            claimants = fleet.claimants.get(work.machine.id, ())
+            fleet = await stage.fleet()
+            claimants = fleet.claimants.get(stage.machine.id, ())
             if any(each.created_s > installer.seen_s for each in claimants):
                 what = "it restarted"
     if what:

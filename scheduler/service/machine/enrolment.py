@@ -17,7 +17,7 @@ from scheduler.lifecycle.failover.fencing import forget_bmc
 from scheduler.metal import machines
 from scheduler.metal.installers import DISMISSAL, Fleet
 from scheduler.metal.machines import change_machine, find_machine
-from scheduler.metal.power import last_nonce, site_of
+from scheduler.metal.power import last_nonce, services_of
 from scheduler.metal.recognition import check_mac
 from scheduler.records import store
 from scheduler.records.infrastructure.bmcs import BmcRecord
@@ -120,7 +120,7 @@ async def set_machine(request: SetMachine, context: Context) -> MachineDetails:
         bmc = await _try_changed_login(request, old, password)
     if request.node is None:
         if bmc and machine.node:
-            nodes = await site_of(context.tools).nodes()
+            nodes = await services_of(context.tools).nodes()
             own = next((node for node in nodes if node.name == machine.node), None)
             _check_power(own, bmc)
         return await context.request(lambda transaction: _apply(transaction, context, request, bmc))
@@ -157,7 +157,7 @@ async def _checked_node(context: Context, name: str, bmc: _TriedBmc | None) -> s
     """
     if not name:
         return ""
-    for node in await site_of(context.tools).nodes():
+    for node in await services_of(context.tools).nodes():
         if name.strip().lower() in (node.name, node.address):
             _check_power(node, bmc)
             return node.name

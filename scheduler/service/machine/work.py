@@ -33,7 +33,7 @@ from scheduler.metal.machines import (
     node_of,
     release_address,
 )
-from scheduler.metal.power import check_known, site_of
+from scheduler.metal.power import check_known, services_of
 from scheduler.metal.tasks import marks
 from scheduler.networks.layout import read_port
 from scheduler.records import store
@@ -68,7 +68,7 @@ NO_PROJECT: Final = ""
 
 
 @dataclass(frozen=True)
-class _Subject:
+class _IdleMachine:
     """An idle machine in its cluster. `shown.record` is the machine's."""
 
     context: Context
@@ -78,13 +78,13 @@ class _Subject:
     service: BootService = BootService()  # noqa: RUF009 (it is frozen)
 
     @classmethod
-    async def read(cls, context: Context, name: str) -> _Subject:
+    async def read(cls, context: Context, name: str) -> _IdleMachine:
         """Read an idle machine, with its cluster's nodes and boot service.
 
         Raises WrongStateForThis if the cluster cannot install machines.
         """
 
-        def read(transaction: TransactionContext) -> _Subject:
+        def read(transaction: TransactionContext) -> _IdleMachine:
             connection = transaction.connection
             machine = _idle(transaction, name)
             shown = machine_details(connection, machine.id, transaction.now_s)
@@ -93,13 +93,13 @@ class _Subject:
         subject = await context.request(read)
         if subject.is_fake:
             return subject
-        site = site_of(context.tools)
-        nodes = await site.nodes()
+        services = services_of(context.tools)
+        nodes = await services.nodes()
         if not nodes:
             raise WrongStateForThis(
                 "machines are checked and installed only by a cluster of nodes; see docs/start/cluster.md"
             )
-        service = await site.boot_service()
+        service = await services.boot_service()
         if service.system is None:
             raise WrongStateForThis("the cluster has no installer; build it with `ringstead machine image`")
         return replace(subject, nodes=nodes, service=service)
@@ -172,7 +172,7 @@ class _Subject:
         the machine has changed since it was read.
         """
         machine = self.machine
-        mark = "" if self.is_fake else await site_of(self.context.tools).read_mark(machine.id)
+        mark = "" if self.is_fake else await services_of(self.context.tools).read_mark(machine.id)
 
         def submit(transaction: TransactionContext) -> MachineDetails:
             connection = transaction.connection
@@ -235,7 +235,7 @@ def _refuse_deployed(machine: MachineRecord) -> None:
 @handles(InspectMachine)
 async def inspect_machine(request: InspectMachine, context: Context) -> MachineDetails:
     """Start the task that boots the installer and records the hardware. A machine that we have written keeps its state."""
-    subject = await _Subject.read(context, request.name)
+    subject = await _IdleMachine.read(context, request.name)
     key = "" if request.restart else subject.running_key
     dead_node(subject.nodes, request.replaces)  # refuses a wrong name before the machine is started
     if not subject.is_fake:
@@ -260,7 +260,7 @@ async def check_machine(request: CheckMachine, context: Context) -> MachineDetai
         raise RequestError(f"a boot may take 1 to {BOOT_MINUTES_MAX} minutes")
     if not context.tools.has_format_5():  # an earlier controller could not run its task
         raise WrongStateForThis("a check needs all nodes to run this release; run `ringstead upgrade finish`")
-    subject = await _Subject.read(context, request.name)
+    subject = await _IdleMachine.read(context, request.name)
     machine = subject.machine
     login = subject.login
     _refuse_deployed(machine)
@@ -296,7 +296,7 @@ async def deploy_machine(request: DeployMachine, context: Context) -> MachineDet
     """Check the request, and start the task that writes a cloud image and its config drives to a disk of the machine."""
     from scheduler.metal.tasks.writing import check_image
 
-    subject = await _Subject.read(context, request.name)
+    subject = await _IdleMachine.read(context, request.name)
     machine = subject.machine
     data = MachineData(ends_as=State.DEPLOYED.value, fails_as=State.DEPLOY_FAILED.value)
     if not request.rebuild:
@@ -367,7 +367,7 @@ async def undeploy_machine(request: UndeployMachine, context: Context) -> Machin
 
     If nothing is to be erased, the machine is released at once.
     """
-    subject = await _Subject.read(context, request.name)
+    subject = await _IdleMachine.read(context, request.name)
     machine = subject.machine
     done = State.AVAILABLE if request.provide else State.MANAGEABLE
     check_unprotected(machine)
@@ -410,7 +410,7 @@ def _release(transaction: TransactionContext, machine: MachineRecord, state: Sta
     return machine_details(connection, machine.id, now_s)
 
 
-async def _planner(subject: _Subject, erase_devices: Sequence[str], replaces: str) -> JoinPlanner:
+async def _planner(subject: _IdleMachine, erase_devices: Sequence[str], replaces: str) -> JoinPlanner:
     """Check that the machine may be installed as a node, and return the planner of its join."""
     machine = subject.machine
     _refuse_deployed(machine)
@@ -444,7 +444,7 @@ def _check_empty(connection: Connection, node: str) -> None:
 @handles(PlanJoin)
 async def plan_join(request: PlanJoin, context: Context) -> JoinPlan:
     """Return what a join with these options would do, for the operator to confirm. Nothing is changed."""
-    subject = await _Subject.read(context, request.name)
+    subject = await _IdleMachine.read(context, request.name)
     planner = await _planner(subject, request.erase_devices, request.replaces)
     setup = planner.complete(request)
     key = subject.running_key
@@ -456,7 +456,7 @@ async def plan_join(request: PlanJoin, context: Context) -> JoinPlan:
 async def join_machine(request: JoinMachine, context: Context) -> MachineDetails:
     """Check a confirmed plan again, and start the task that installs the machine and makes it a node."""
     setup = request.setup
-    subject = await _Subject.read(context, request.name)
+    subject = await _IdleMachine.read(context, request.name)
     machine = subject.machine
     planner = await _planner(subject, request.erase_devices, setup.replaces)
     planner.check(setup)
@@ -509,6 +509,6 @@ async def abort_machine(request: AbortMachine, context: Context) -> MachineDetai
     task = await context.request(abort)
     if not _tidies_up(task):
         with suppress(SiteUnavailable):  # the abort holds all the same
-            await marks.close(site_of(context.tools), task.subject, MachineData.of(task.data))
+            await marks.close(services_of(context.tools), task.subject, MachineData.of(task.data))
     await context.controller.await_task(task.id, ABORT_S_MAX)
     return await context.read(lambda connection: machine_details(connection, task.subject, context.tools.now_s()))

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 A = TypeVar("A")
 
 
-class _Run:
+class _JoinRun:
     """One command's work on its machines. A machine's failure is noted, so that those of all are reported together."""
 
     def __init__(self, session: Session, *, dry_run: bool) -> None:
@@ -200,7 +200,7 @@ def join(
     fields = given(**{option: None if value == () else value for option, value in options.items()})
     if has_no_data:
         fields["data_disks"] = ()
-    run = _Run(session, dry_run=dry_run)
+    run = _JoinRun(session, dry_run=dry_run)
     keys_of = cache(partial(public_keys, session, project))
     if file is not None and name is None and not fields:
         _prepare_file(run, file, keys_of)
@@ -238,7 +238,7 @@ def _with_zone(wanted: PlanJoin, node: str, option: str) -> PlanJoin:
     return replace(wanted, zone=f"z{zone}" if zone.isdigit() else zone)
 
 
-def _prepare_file(run: _Run, file: Path, keys_of: Callable[[tuple[str, ...]], tuple[str, ...]]) -> None:
+def _prepare_file(run: _JoinRun, file: Path, keys_of: Callable[[tuple[str, ...]], tuple[str, ...]]) -> None:
     """Add the machines of a file to the run: enrol the new ones, and approve or start inspecting each.
 
     Machines that are nodes already are skipped. All entries are checked before the first machine is touched.

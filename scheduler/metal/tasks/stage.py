@@ -21,7 +21,7 @@ from scheduler.formats.installer_protocol import Order
 from scheduler.metal import installers
 from scheduler.metal.installers import Fleet
 from scheduler.metal.machines import change_machine, login_of
-from scheduler.metal.power import site_of
+from scheduler.metal.power import services_of
 from scheduler.metal.tasks import marks
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
@@ -54,9 +54,9 @@ class MachineStage:
     login: BmcLogin | None
 
     @property
-    def site(self) -> MachineServices:
+    def services(self) -> MachineServices:
         """The cluster around the controller. Raises WrongStateForThis if there is none."""
-        return site_of(self.job.tools)
+        return services_of(self.job.tools)
 
     @property
     def secrets(self) -> PoolSecrets:
@@ -95,7 +95,7 @@ class MachineStage:
 
         await self.job.tools.database.transact(apply)
 
-    async def tell(self, sighting: str) -> None:
+    async def show_sighting(self, sighting: str) -> None:
         """Store a line on what is seen of a silent machine in the task's data, where whoever follows the task sees it."""
 
         def change(connection: Connection) -> None:
@@ -105,7 +105,7 @@ class MachineStage:
 
         await self.commit(change)
 
-    async def give(self, order: Order, *changes: Change) -> None:
+    async def give_order(self, order: Order, *changes: Change) -> None:
         """Store an order for the task's installer, in one transaction with `changes`."""
         await self.commit(lambda each: installers.give_order(each, self.secrets, self.data.key, order), *changes)
 
