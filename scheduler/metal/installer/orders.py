@@ -28,17 +28,19 @@ from scheduler.formats.installer_protocol import (
     InstallNode,
     WriteImage,
 )
-from scheduler.metal.installer import contents, drive, erasing, layouts, streaming, uefi
+from scheduler.metal.installer import contents, drive, layouts, streaming, uefi
 from scheduler.metal.installer.cluster import Cluster, Reader
 from scheduler.metal.installer.contents import MEDIUM_LABEL, Area
-from scheduler.metal.installer.drive import SECTOR_BYTES, Drive
+from scheduler.metal.installer.drive import SECTOR_BYTES, ZERO_STEP_BYTES, Drive
 from scheduler.metal.installer.node_files import PRIVATE_FILES, FirstBoot, mount_points, node_files
 from scheduler.metal.installer.partitions import HEAD_BYTES, Partition, Table
-from scheduler.metal.installer.work import InstallError, Progress, run, size_text
+from scheduler.metal.installer.work import MIB, InstallError, Progress, run, size_text
 
 SYSTEM_BYTES: Final = 8 << 30
 """The smallest system disk of a node."""
 _FAT16_SERIAL_AT: Final = 39
+_EDGE_BYTES: Final = 8 * MIB
+"""Signatures lie at an area's ends. The deepest that blkid knows is LUKS2's second header, at 4 MiB."""
 
 
 @dataclass(frozen=True)
@@ -102,7 +104,7 @@ class Machine:
         progress.begin(f"erasing the signatures of the disk {disk.serial}")
         progress.has_opened_disk = True
         with drive.opened(disk) as opened:
-            erasing.erase_signatures(opened, areas)
+            _erase_signatures(opened, areas)
             yield opened
 
     def make_bootable(self, target: Drive, table: Table, progress: Progress) -> None:
@@ -122,7 +124,35 @@ def erase(order: Erase, machine: Machine, progress: Progress) -> None:
     for approval in order.disks:
         with machine.overwrite(approval, progress) as target:
             if not order.is_quick:
-                erasing.erase_all(target, progress)
+                _erase_all(target, progress)
+
+
+def _erase_signatures(target: Drive, areas: Sequence[Area]) -> None:
+    """Zero both ends of each area, where its signatures are, and check that the disk then shows none.
+
+    Otherwise an old partition, array or file system could reappear. The partition table goes last, so that a
+    repetition still finds the partitions.
+    """
+    for area in reversed(areas):
+        edge_bytes = min(_EDGE_BYTES, area.size_bytes)
+        for at in (area.at + area.size_bytes - edge_bytes, area.at):
+            target.zero(at, edge_bytes)
+            target.check_zeros(at, edge_bytes)
+    target.sync()
+    if left := contents.read_areas(target.disk)[0].words():
+        raise InstallError(f"the disk {target.disk.serial} still has {left[0]} after its signatures were erased")
+
+
+def _erase_all(target: Drive, progress: Progress) -> None:
+    """Zero the whole disk, and then read all of it back to check that."""
+    size_bytes = target.disk.size_bytes
+    for verb, act in (("erasing", target.zero), ("checking", target.check_zeros)):
+        progress.begin(f"{verb} the disk {target.disk.serial}", size_bytes)
+        for at in range(0, size_bytes, ZERO_STEP_BYTES):
+            step_bytes = min(ZERO_STEP_BYTES, size_bytes - at)
+            act(at, step_bytes)
+            progress.advance(step_bytes)
+        target.sync()
 
 
 def write_image(order: WriteImage, machine: Machine, cluster: Cluster, progress: Progress) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -11,16 +11,19 @@ import trio
 from sqlalchemy import Connection
 
 from ringstead_common.trio_waiting import polls
+from scheduler.drivers.hypervisor import PoolInventory
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import RequestError
 from scheduler.formats.installer_protocol import Erase, Inventory, Order, WriteImage
 from scheduler.metal import installers
 from scheduler.metal.config_drive import ROOM_BYTES, open_drives
 from scheduler.metal.disks import Consent, check_still_empty
 from scheduler.metal.join_plan import JoinPlanner
-from scheduler.metal.last_copies import unreported_owners
 from scheduler.metal.machines import node_of, record_inventory
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.stage import POLL_S, SILENT_S_MAX, MachineStage, Silence, action
+from scheduler.placement.claim import Claim
+from scheduler.placement.copies import MAJORITY
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, NodeSetup
 from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord, Transfer, VolumeRecord
@@ -147,6 +150,25 @@ async def _why_last_copies(stage: MachineStage, node: str) -> str:
 
     owner = await tools.database.look_up(title)
     return f"no other host has the disk of {owner} (delete that if it is lost)"
+
+
+def unreported_owners(claims: Iterable[Claim], inventories: Sequence[PoolInventory]) -> list[str]:
+    """List the ids of the servers and volumes with a disk on the ring that only a silent host can still have.
+
+    Hosts know a disk only through its copies. If two of its hosts have left the cluster and the third is down, no report
+    lists the disk, and the ring looks healthy. But the controller's claims name every disk and its directories. One that
+    no host reports is missed, unless it is just being created. Then two of its directories answer.
+    """
+    reported = {disk.disk_id for each in inventories for disk in each.disks if disk.replication}
+    live = {host.uuid for each in inventories for host in each.hosts if host.live}
+    answering = {sr.uuid for each in inventories for sr in each.srs if sr.hosts & live}
+    owners = set()
+    for claim in claims:
+        for share in claim.disks:
+            is_unreported = share.sr_id == RING_SR and share.disk_id not in reported
+            if is_unreported and len(answering.intersection(share.copies)) < MAJORITY:
+                owners.add(claim.owner)
+    return sorted(owners)
 
 
 async def _carry_out(stage: MachineStage, make: Callable[[Inventory], Awaitable[Order]]) -> Outcome:

@@ -3,7 +3,7 @@
 from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.inventory import Inventories
 from scheduler.libvirt.view import View
-from scheduler.metal.last_copies import unreported_owners
+from scheduler.metal.tasks.writing import unreported_owners
 from scheduler.placement.claim import Claim, DiskShare
 from tests.scheduler.libvirt.test_ring_stores import GIB, disk, host, store
 
