@@ -61,7 +61,9 @@ class Redfish:
         await self._reset("GracefulShutdown", "PushPowerButton", ends_off=True)
 
     async def set_boot_device(self, device: str, *, is_persistent: bool, is_uefi: bool | None = None) -> None:
-        await BootOverride(self._service, await self.system()).set(device, is_persistent=is_persistent, is_uefi=is_uefi)
+        """Set the boot override to a device, and read it back. See `Bmc.set_boot_device`."""
+        override = BootOverride(self._service, await self.system())
+        await override.set(device, is_persistent=is_persistent, is_uefi=is_uefi)
 
     async def boot_device(self) -> tuple[str, bool]:
         """Return the device of the boot override, or empty for none or an unknown one, and whether it is persistent."""
@@ -80,7 +82,8 @@ class Redfish:
         macs = []
         for path in await self._service.members(system, "EthernetInterfaces"):
             nic = await self._service.get(path)
-            mac = str(nic.get("MACAddress") or nic.get("PermanentMACAddress")).lower().replace("-", ":")
+            written = nic.get("MACAddress") or nic.get("PermanentMACAddress")
+            mac = str(written).lower().replace("-", ":")
             if _MAC.fullmatch(mac) and mac != "00:00:00:00:00:00":
                 macs.append(mac)
         return system_uuid(system.get("UUID")), tuple(dict.fromkeys(macs))

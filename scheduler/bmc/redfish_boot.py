@@ -45,6 +45,7 @@ class _Resource:
 
     @property
     def boot(self) -> Page:
+        """Its `Boot` properties, which hold the override; empty if it has none."""
         return part(self.page, "Boot")
 
 
@@ -278,7 +279,8 @@ class BootOverride:
         service = self._service
 
         async def is_shown() -> bool:
-            return wanted.items() <= part(await service.get(attributes.path), "Attributes").items()
+            page = await service.get(attributes.path)
+            return wanted.items() <= part(page, "Attributes").items()
 
         accepted = await service.patch(attributes.path, attributes.page, {"Attributes": wanted}, TASK_S_MAX, is_shown)
         if not await comes_true(is_shown, SHOWN_S_MAX):

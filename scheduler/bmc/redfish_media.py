@@ -44,6 +44,12 @@ class _Drive:
         inserted = self.page.get("Inserted")
         return bool(self.page.get("Image") if inserted is None else inserted)
 
+    @property
+    def takes_cd(self) -> bool:
+        """Whether it lists CD or DVD among its types of media."""
+        media_types = str(self.page.get("MediaTypes"))
+        return bool(re.search("'(CD|DVD)'", media_types))
+
     def action(self, name: str) -> Page:
         """Return the description of one of the drive's actions; empty if it has none of that name."""
         return part(self.page, "Actions", name)
@@ -118,8 +124,8 @@ class VirtualMedia:
             for manager in service.paths(part(system, "Links").get("ManagedBy")):
                 paths += await service.members(await service.get(manager), "VirtualMedia")
         drives = [await self._drive(path) for path in paths]
-        takes_cd = [drive for drive in drives if re.search("'(CD|DVD)'", str(drive.page.get("MediaTypes")))]
-        return sorted(takes_cd, key=_Drive.rank)
+        cd_drives = [drive for drive in drives if drive.takes_cd]
+        return sorted(cd_drives, key=_Drive.rank)
 
     async def _drive(self, path: str) -> _Drive:
         """Read the drive at `path` afresh."""

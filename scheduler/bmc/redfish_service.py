@@ -123,11 +123,15 @@ class Service:
         if not part(page, collection):
             return []
         answer = await self._request("GET", self.path(page[collection]))
-        return [] if answer.status in _NOT_OFFERED else self.paths(self._page(answer).get("Members"))
+        if answer.status in _NOT_OFFERED:
+            return []
+        return self.paths(self._page(answer).get("Members"))
 
     def paths(self, links: object) -> list[str]:
         """Return the paths in a list of links, at most MEMBERS_MAX; none if it is no list."""
-        return [self.path(each) for each in links[:MEMBERS_MAX]] if isinstance(links, list) else []
+        if not isinstance(links, list):
+            return []
+        return [self.path(link) for link in links[:MEMBERS_MAX]]
 
     def path(self, holder: object, key: str = "@odata.id") -> str:
         """Return the path that a JSON object has under `key`. Raises BmcError unless it is below /redfish/v1/."""
@@ -198,8 +202,8 @@ class Service:
             return Accepted()
         if answer.status in _BUSY:
             return None
-        has_failed = state in _FAILED_STATES or (state == "Completed" and task.get("TaskStatus") == "Critical")
-        if has_failed or answer.status >= 400:
+        has_ended_badly = state == "Completed" and task.get("TaskStatus") == "Critical"
+        if state in _FAILED_STATES or has_ended_badly or answer.status >= 400:
             message = f"{self.address} has accepted {request}, but its task failed{answer.reason()}"
             raise RequestRefused(message, answer.status, answer.data)
         is_running = state != "Completed" if state else answer.status == 202
@@ -349,7 +353,11 @@ def part(page: object, *keys: str) -> Page:
 def allowed(holder: Page, name: str, *values: str) -> str:
     """Choose the first value that the service allows for a property; the very first if it lists none of them."""
     listed = holder.get(f"{name}@Redfish.AllowableValues")
-    return next((value for value in values if isinstance(listed, list) and value in listed), values[0])
+    if isinstance(listed, list):
+        for value in values:
+            if value in listed:
+                return value
+    return values[0]
 
 
 def _is_ambiguous(answer: _Answer) -> bool:

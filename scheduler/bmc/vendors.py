@@ -31,7 +31,10 @@ _ENTERPRISE_NUMBERS: Final = {674: Vendor.DELL, 10876: Vendor.SUPERMICRO, 19046:
 def vendor_by_name(manufacturer: object) -> Vendor:
     """Recognize the `Manufacturer` of a Redfish system."""
     name = str(manufacturer).lower()
-    return next((vendor for vendor, pattern in _NAMES.items() if re.search(pattern, name)), Vendor.OTHER)
+    for vendor, pattern in _NAMES.items():
+        if re.search(pattern, name):
+            return vendor
+    return Vendor.OTHER
 
 
 def vendor_by_number(enterprise_number: int) -> Vendor:

@@ -19,7 +19,7 @@ ABORTED: Final = "its check was aborted"
 
 
 class Step(Enum):
-    """In the order of the report. Scripts read these names in `--json`."""
+    """The steps of a check, in the order of the report. Scripts read these names in `--json`."""
 
     LOGIN = "BMC login"
     DISK_DEVICE = "boot device disk"
@@ -60,7 +60,8 @@ def skipped_ways(protocol: str, boot_from: str, wanted: str, *, has_netboot: boo
 
 def new_check(skipped: Mapping[str, str], now_s: float) -> Check:
     """Make the report of a check that has yet to begin. `skipped` is from `skipped_ways`."""
-    check = Check(started_s=now_s, steps=tuple(CheckStep(step.value, CheckResult.NOT_TRIED) for step in Step))
+    untried = tuple(CheckStep(step.value, CheckResult.NOT_TRIED) for step in Step)
+    check = Check(started_s=now_s, steps=untried)
     for way, reason in skipped.items():
         for step in _STEPS_OF_WAY[way]:
             check = with_result(check, step, CheckResult.SKIPPED, reason)

@@ -37,7 +37,8 @@ def find_disk(inventory: Inventory, serial: str) -> Disk:
     if len(found) > 1:
         raise RequestError(f"{len(found)} disks have the serial number {serial}, so none of them can be written")
     if not found:
-        known = ", ".join(disk.serial for disk in inventory.disks if disk.serial) or "no disk with a serial number"
+        serials = [disk.serial for disk in inventory.disks if disk.serial]
+        known = ", ".join(serials) or "no disk with a serial number"
         raise RequestError(
             f"the machine has no disk with the serial number {short(serial)!r}; it has {short(known, 300)}"
         )

@@ -58,7 +58,8 @@ def same_uuid(one: str, other: str) -> bool:
 
 def has_its_disks(machine: MachineRecord, inventory: Inventory) -> bool:
     """Tell whether the inventory has one of the machine's known disks. True if none is known."""
-    known = {disk.serial for disk in (machine.hardware.inventory or Inventory()).disks} - {""}
+    last = machine.hardware.inventory or Inventory()
+    known = {disk.serial for disk in last.disks if disk.serial}
     return not known or any(disk.serial in known for disk in inventory.disks)
 
 
@@ -86,6 +87,7 @@ def bounded(value: T) -> T:
     elif isinstance(value, tuple):
         made = tuple(map(bounded, value[:ITEMS_MAX]))
     elif is_dataclass(value) and not isinstance(value, type):
-        made = replace(value, **{each.name: bounded(getattr(value, each.name)) for each in fields(value)})
+        parts = {each.name: bounded(getattr(value, each.name)) for each in fields(value)}
+        made = replace(value, **parts)
     result: T = made
     return result

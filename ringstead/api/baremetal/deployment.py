@@ -122,7 +122,8 @@ def with_config_drive(request: DeployMachine, body: Fields) -> DeployMachine:
     if isinstance(given, str):
         if "://" in given:
             raise body.wrong("configdrive", "cannot be a URL here; send its contents")
-        return replace(request, config_drive=_unpacked(body.binary("configdrive", BODY_BYTES_MAX)))
+        packed = body.binary("configdrive", BODY_BYTES_MAX)
+        return replace(request, config_drive=_unpacked(packed))
     drive = body.part("configdrive", required=False).only("meta_data", "user_data", "network_data", vendor_data={})
     meta = drive.part("meta_data", required=False)
     meta.only("public_keys", "hostname", "name", "uuid", launch_index=0, availability_zone="", files=[], meta={})

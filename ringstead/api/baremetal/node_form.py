@@ -188,7 +188,8 @@ def entry_changes(changes: Json, driver: str, inventory: Inventory | None = None
         changes["boot_from"] = ""
     if "properties" in changes:  # the next inspection must still show
         found = _inspected(inventory).items()
-        changes["properties"] = dict(each for each in changes["properties"].items() if each not in found)
+        given = changes["properties"].items()
+        changes["properties"] = {name: value for name, value in given if (name, value) not in found}
     return changes
 
 

@@ -87,7 +87,8 @@ async def create_node(call: Call) -> Response:
     """Enrol a node. Before microversion 1.11, it is available at once."""
     chosen, given = FORM.given(call, await call.body(), "driver")
     is_available = call.version < (1, 11)
-    machine_id = await call.ask(CreateMachineEntry(entry_changes(given, ""), is_available, chosen))
+    entry = entry_changes(given, "")
+    machine_id = await call.ask(CreateMachineEntry(entry, is_available, chosen))
     machine = await call.ask(ShowMachine(machine_id))
     return created(FORM.shown(call, document_of(call, machine)))
 

@@ -135,10 +135,13 @@ async def list_vifs(call: Call) -> Json:
 
 @routes.post(f"{NODE}/vifs", Rule.ADMIN, 204, since=(1, 28))
 async def attach_vif(call: Call) -> None:
+    """Attach a port of the Network API to a node. The node gets its addresses when it is deployed."""
     record = (await find_node(call)).record
     body = (await call.body()).only("id", "port_uuid")
+    vif_id = body.text("id")
+    machine_port_id = uuid_or_none(body, "port_uuid") or ""
     with references():
-        await call.ask(AttachMachineVif(record.id, body.text("id"), uuid_or_none(body, "port_uuid") or ""))
+        await call.ask(AttachMachineVif(record.id, vif_id, machine_port_id))
 
 
 @routes.delete(f"{NODE}/vifs/{{vif}}", Rule.ADMIN, 204, since=(1, 28))

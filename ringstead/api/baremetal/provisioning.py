@@ -67,8 +67,10 @@ async def _deploy(call: Call, machine: MachineDetails, body: Fields) -> None:
     """Carry out `active`, `deploy` or `rebuild`: start writing the image of `instance_info` to the node's root disk."""
     record = machine.record
     refuse_if_protected(machine)
-    request = DeployMachine(record.id, "", "", network_data=record.attributes.get("network_data", {}))
-    request = with_config_drive(replace(request, rebuild=body.text("target") == "rebuild"), body)
+    network_data = record.attributes.get("network_data", {})
+    is_rebuild = body.text("target") == "rebuild"
+    request = DeployMachine(record.id, "", "", network_data=network_data, rebuild=is_rebuild)
+    request = with_config_drive(request, body)
     if record.driver != FAKE_DRIVER:
         disk = root_disk(record)
         port = "".join(await vifs_of(call, record.id))  # there is at most one

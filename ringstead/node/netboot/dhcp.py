@@ -147,7 +147,8 @@ def reservations(addresses: Iterable[str], share: Share) -> str:
 
     It gives each address to a client id, and dnsmasq ignores the ids that clients send.
     """
-    return "".join(f"id:reserved-{each},{each}\n" for each in sorted(set(addresses)) if _is_in(each, share))
+    in_share = {address for address in addresses if _is_in(address, share)}
+    return "".join(f"id:reserved-{address},{address}\n" for address in sorted(in_share))
 
 
 def parse_leases(text: str) -> Leases:

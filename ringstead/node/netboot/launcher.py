@@ -108,6 +108,7 @@ class _Lines:
 
 
 def _send(agent: socket.socket, **message: object) -> None:
+    """Send the agent one message, as a line of JSON."""
     agent.sendall(json.dumps(message).encode() + b"\n")
 
 

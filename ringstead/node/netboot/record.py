@@ -71,11 +71,15 @@ class Netboot:
 
     def build(self, build_id: str) -> Build | None:
         """Return the build with this id, whether it is the present installer or another; None if there is none."""
-        return next((each for each in (self.installer, *self.other_builds) if each and each.id == build_id), None)
+        for build in (self.installer, *self.other_builds):
+            if build and build.id == build_id:
+                return build
+        return None
 
     def without_build(self, build_id: str) -> Netboot:
         """Return the record without this build among `other_builds`."""
-        return replace(self, other_builds=tuple(each for each in self.other_builds if each.id != build_id))
+        others = tuple(each for each in self.other_builds if each.id != build_id)
+        return replace(self, other_builds=others)
 
     def with_installer(self, build: Build, now_s: float) -> Netboot:
         """Return the record with a stored build as its installer. The one that it replaces is kept for KEEP_S.
@@ -128,7 +132,8 @@ class Netboot:
             raise RingsteadError("the boot settings were written by a newer version of Ringstead; upgrade this node")
 
         def build(each: Mapping[str, Any]) -> Build:
-            return Build(each["id"], Manifest.loads(json.dumps(each["manifest"])), each["until_s"])
+            manifest = Manifest.loads(json.dumps(each["manifest"]))
+            return Build(each["id"], manifest, each["until_s"])
 
         def dhcp(each: Mapping[str, Any]) -> Dhcp:
             return Dhcp(each["interface"], each["first"], each["last"], each["gateway"], tuple(each["dns"]))

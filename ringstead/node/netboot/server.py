@@ -61,6 +61,7 @@ class Served:
             del self._counts[next(iter(self._counts))]
 
     def total(self, clients: Iterable[str]) -> int:
+        """Return the sum of what these clients were given."""
         return sum(self._counts.get(client, 0) for client in clients)
 
 
@@ -98,7 +99,8 @@ class BootServer:
         if (request.method, request.path) == ("POST", b"/call"):
             return await self._call(request)
         name = unquote(request.path.rpartition(b"/")[2].decode("latin-1"))
-        has_ticket = hmac.compare_digest(download_path(self._key, name).encode(), request.path)
+        valid_path = download_path(self._key, name).encode()
+        has_ticket = hmac.compare_digest(valid_path, request.path)
         if request.method not in ("GET", "HEAD") or not has_ticket:
             return Refusal(404, "there is no such file")
         return await self._send(request, name)
@@ -157,7 +159,8 @@ class BootServer:
             found = await self._store.open(object_name)
             size_bytes = found.info.size_bytes
             status = 200
-            start, stop = 0, size_bytes
+            start = 0
+            stop = size_bytes
             ranges = parse_ranges(request.headers.get(b"range", b""), size_bytes)
             if ranges == []:
                 return Refusal(416, "the range is outside the file", [(b"Content-Range", b"bytes */%d" % size_bytes)])
@@ -171,7 +174,8 @@ class BootServer:
         except StoreError:
             return Refusal(503, "the store cannot give the file now")
         if patch:
-            stream = Patched(stream, start, *patch, on_read=partial(self.served.add, host_of(request.client)))
+            count_served = partial(self.served.add, host_of(request.client))
+            stream = Patched(stream, start, *patch, on_read=count_served)
         return Response(status, headers, stream, stop - start)
 
 

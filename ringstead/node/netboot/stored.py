@@ -55,7 +55,11 @@ class BootStore:
 
     async def change(self, change: Callable[[Netboot], Netboot]) -> Netboot:
         """Store what `change` makes of the record. It is called again if another node was quicker."""
-        stored = await self._store.records.change(NETBOOT, lambda data: change(Netboot.loads(data)).dumps())
+
+        def change_bytes(data: bytes | None) -> bytes:
+            return change(Netboot.loads(data)).dumps()
+
+        stored = await self._store.records.change(NETBOOT, change_bytes)
         return Netboot.loads(stored.data)
 
     async def add_leases(self, leases: Leases) -> Leases:
@@ -108,7 +112,8 @@ class BootStore:
 
 def _leases_in(data: bytes | None) -> Leases:
     """Parse the stored record of the leases; None gives none."""
-    return {address: (until_s, mac) for address, (until_s, mac) in json.loads(data or b"{}").items()}
+    stored = json.loads(data or b"{}")
+    return {address: (until_s, mac) for address, (until_s, mac) in stored.items()}
 
 
 class _FileBody:

@@ -73,7 +73,8 @@ def write_ramdisk(debian: Debian, root: Path, target: Path) -> None:
     shutil.copyfile(GUEST_FILES / "shutdown", root / "etc/acpi/PWRF/00000080").chmod(0o755)  # the power button
     _add_python(debian.base, root)
     _add_drivers(debian, root)
-    target.write_bytes(debian.base.run("zstd", "-9", "-T0", "--no-check", given=pack(busybox, root)))
+    archive = pack(busybox, root)
+    target.write_bytes(debian.base.run("zstd", "-9", "-T0", "--no-check", given=archive))
 
 
 def pack(busybox: Path, root: Path) -> bytes:
@@ -115,14 +116,17 @@ def _add_drivers(debian: Debian, root: Path) -> None:
     version = debian.kernel_version
     source = base.root / "usr/lib/modules" / version
     target = root / "usr/lib/modules" / version
-    paths = [line.partition(":")[0] for line in (source / "modules.dep").read_text().splitlines()]
+    dependencies = (source / "modules.dep").read_text().splitlines()
+    paths = [line.partition(":")[0] for line in dependencies]
     names = {Path(path).name.partition(".ko")[0]: path for path in paths}
     wanted = [name for name, path in names.items() if name in _MODULES or _DRIVERS.match(path)]
     files = module_files(base, version, wanted)
     for file in files:
-        copy = target / str(file.resolve().relative_to(source.resolve())).removesuffix(".xz")
+        relative = file.resolve().relative_to(source.resolve())
+        copy = target / str(relative).removesuffix(".xz")
         copy.parent.mkdir(parents=True, exist_ok=True)
-        copy.write_bytes(lzma.decompress(file.read_bytes()) if file.suffix == ".xz" else file.read_bytes())
+        content = file.read_bytes()
+        copy.write_bytes(lzma.decompress(content) if file.suffix == ".xz" else content)
     for name in ("modules.order", "modules.builtin", "modules.builtin.modinfo"):
         shutil.copy(source / name, target)
     base.run("depmod", "-b", root, version)

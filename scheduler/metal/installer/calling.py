@@ -28,6 +28,7 @@ class LogTail(logging.Handler):
     text = ""
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Append a log record to `text`, and drop the oldest characters beyond the limit."""
         line = f"{record.relativeCreated / 1000:7.1f} {record.getMessage()}\n"
         self.text = (self.text + line)[-protocol.LOG_CHARACTERS_MAX :]
 

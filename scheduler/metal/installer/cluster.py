@@ -34,7 +34,9 @@ class Refused(OSError):
     """A server has answered with an error."""
 
     def __init__(self, response: http.client.HTTPResponse) -> None:
-        super().__init__(" ".join(response.read(300).decode(errors="replace").split()) or f"HTTP {response.status}")
+        body = response.read(300).decode(errors="replace")
+        line = " ".join(body.split())
+        super().__init__(line or f"HTTP {response.status}")
         self.is_final = response.status < 500
 
 
@@ -169,6 +171,7 @@ class Reader:
         return count
 
     def close(self) -> None:
+        """Close the present connection. A later read opens a new one at the same byte."""
         if self._response is not None:
             self._response.close()
             self._response = None

@@ -114,7 +114,8 @@ def _probe(disk: Disk, at: int, size_bytes: int) -> Area:
     for line in listing.splitlines():
         name, _, value = line.partition("=")
         found[name] = value
-    label = re.sub(r"\\x([0-9a-f]{2})", lambda match: chr(int(match[1], 16)), found.get("ID_FS_LABEL_ENC", ""))
+    escaped_label = found.get("ID_FS_LABEL_ENC", "")
+    label = re.sub(r"\\x([0-9a-f]{2})", lambda match: chr(int(match[1], 16)), escaped_label)
     return Area(
         at,
         size_bytes,

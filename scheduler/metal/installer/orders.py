@@ -114,7 +114,8 @@ class Machine:
             target.sync()
             target.put(at, data)
         if self.firmware == "uefi":
-            uefi.add_entry(self.efi_variables, next(each for each in table.partitions() if each.is_efi))
+            efi = next(each for each in table.partitions() if each.is_efi)
+            uefi.add_entry(self.efi_variables, efi)
 
 
 def erase(order: Erase, machine: Machine, progress: Progress) -> None:
@@ -170,7 +171,8 @@ def write_image(order: WriteImage, machine: Machine, cluster: Cluster, progress:
         streaming.download(cluster, order.image, progress, writer.feed_padded)
         if writer.head != head:
             raise InstallError("the image has changed during its download")
-        progress.begin("clearing the image's holes", sum(size_bytes for _, size_bytes in layout.holes()))
+        hole_bytes = sum(size_bytes for _, size_bytes in layout.holes())
+        progress.begin("clearing the image's holes", hole_bytes)
         for at, size_bytes in layout.holes():
             writer.zero(at, size_bytes)
             writer.flush()
@@ -234,7 +236,8 @@ def install_node(order: InstallNode, machine: Machine, cluster: Cluster, secret:
     files = node_files(order, first_boot, root_uuid, efi_uuid, [*kept, *new])
 
     with machine.overwrite(order.system_disk, progress) as target:
-        writer = streaming.Writer(target, layouts.Raw(SYSTEM_BYTES, SYSTEM_BYTES).extents(), progress)
+        layout = layouts.Raw(SYSTEM_BYTES, SYSTEM_BYTES)
+        writer = streaming.Writer(target, layout.extents(), progress)
         progress.begin("writing the system", order.system.size_bytes)
         streaming.download_compressed(cluster, order.system, progress, writer)
         writer.flush()

@@ -91,6 +91,7 @@ class Screens(logging.Handler):
                 self._descriptors.append(os.open(f"/dev/{name}", os.O_WRONLY | os.O_NOCTTY | os.O_NONBLOCK))
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Write each line of a log record to all consoles, after the installer's key."""
         for line in record.getMessage().splitlines():
             text = f"[key {self._key}] {remove_unprintable(line)}\n"
             for descriptor in self._descriptors:

@@ -110,7 +110,8 @@ def _pump(fill: Callable[[memoryview], int], *consumers: Callable[[memoryview, i
             count = 0 if is_ended else fill(buffer.view)
             if count:
                 jobs = zip(threads, consumers, strict=True)
-                busy.append((buffer, [thread.submit(consumer, buffer.view, count) for thread, consumer in jobs]))
+                futures = [thread.submit(consumer, buffer.view, count) for thread, consumer in jobs]
+                busy.append((buffer, futures))
             else:
                 is_ended = True
 

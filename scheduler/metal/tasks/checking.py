@@ -119,7 +119,8 @@ def _tries(step: Step, way: str = "", *, tidies: bool = False) -> Callable[[_Try
                 is_final = isinstance(error, BmcRefusal | _StepFailed)
                 if has_tries and not is_final:
                     raise
-                return Outcome(Event.NEXT, changes=[_result_change(stage, step, CheckResult.FAILED, str(error))])
+                failure = _result_change(stage, step, CheckResult.FAILED, str(error))
+                return Outcome(Event.NEXT, changes=[failure])
 
         return action(perform)
 
@@ -177,6 +178,7 @@ async def _switch_off(trial: _Trial) -> Outcome:
 
 
 async def _switch_on(trial: _Trial) -> Outcome:
+    """Switch the machine on through its BMC, and pass the step."""
     await power.power_on(trial.login)
     return trial.passed("", None, trial.stage.change(power="on"))
 

@@ -54,7 +54,8 @@ async def _await_node_start(stage: MachineStage, setup: NodeSetup, silence: Sile
             raise WrongStateForThis(f"it is installed, but did not join: {status.report.error}")
         if status.caller is Caller.SYSTEM and installer.order_id != order_id:
             join = Join(join_options(setup), await _invite(stage, setup))
-            await stage.give_order(Order(order_id, join=join), stage.change(setup=replace(setup, is_invited=True)))
+            mark_invited = stage.change(setup=replace(setup, is_invited=True))
+            await stage.give_order(Order(order_id, join=join), mark_invited)
         if silence.measure(installer) >= BOOT_S_MAX:
             advice = _advice(stage, setup)
             raise WrongStateForThis(f"its new system did not call within {BOOT_S_MAX / 60:.0f} minutes; {advice}")
@@ -90,5 +91,6 @@ async def _invite(stage: MachineStage, setup: NodeSetup) -> tuple[str, ...]:
     nodes = await stage.services.nodes()
     earlier = [node.name for node in nodes if node.name == setup.replaces]
     unused = [node for node in nodes if not node.is_in_ring]
-    earlier += [node.name for node in unused if node == _at_address(nodes, setup) or node.name == stage.data.node]
+    at_address = _at_address(nodes, setup)
+    earlier += [node.name for node in unused if node == at_address or node.name == stage.data.node]
     return await stage.services.invite(replaces=next(iter(earlier), ""))

@@ -74,7 +74,8 @@ class MachineStage:
 
     async def installer(self) -> InstallerRecord:
         """Read the record of the task's installer afresh. Raises WrongStateForThis if it is gone."""
-        found = await self.job.tools.database.look_up(lambda each: store.find(each, InstallerRecord, self.data.key))
+        database = self.job.tools.database
+        found = await database.look_up(lambda connection: store.find(connection, InstallerRecord, self.data.key))
         if found is None:
             raise WrongStateForThis("its installer is gone; repeat the command")
         return found
@@ -107,7 +108,11 @@ class MachineStage:
 
     async def give_order(self, order: Order, *changes: Change) -> None:
         """Store an order for the task's installer, in one transaction with `changes`."""
-        await self.commit(lambda each: installers.give_order(each, self.secrets, self.data.key, order), *changes)
+
+        def give(connection: Connection) -> None:
+            installers.give_order(connection, self.secrets, self.data.key, order)
+
+        await self.commit(give, *changes)
 
     def order_id(self, step: str) -> str:
         """Return the id of this task's order for a step. It is the same on every attempt."""

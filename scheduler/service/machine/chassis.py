@@ -48,7 +48,8 @@ async def list_chassis(request: ListChassis, context: Context) -> tuple[ChassisR
 @repeatable(ChassisRecord, find=if_exist_ok)
 async def create_chassis(request: CreateChassis, context: Context) -> ChassisRecord:
     def create(transaction: TransactionContext) -> ChassisRecord:
-        record = ChassisRecord(request.id or transaction.new_id(), transaction.now_s, 0.0, bounded(request.attributes))
+        chassis_id = request.id or transaction.new_id()
+        record = ChassisRecord(chassis_id, transaction.now_s, attributes=bounded(request.attributes))
         store.add(transaction.connection, record)
         return record
 

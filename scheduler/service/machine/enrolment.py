@@ -65,6 +65,7 @@ async def _try_login(url: str, user: str, password: str, verify: str) -> _TriedB
 
 
 def _details(transaction: TransactionContext, machine: MachineRecord) -> MachineDetails:
+    """Read a machine afresh, as clients see it."""
     return machine_details(transaction.connection, machine.id, transaction.now_s)
 
 
@@ -323,6 +324,7 @@ async def delete_machine(request: DeleteMachine, context: Context) -> None:
 
 
 def check_unprotected(machine: MachineRecord) -> None:
+    """Raise ServiceError if the machine is protected, against being overwritten, erased or deleted."""
     if machine.is_protected:
         raise ServiceError(ErrorKind.FORBIDDEN, f"machine {machine.name} is protected; remove that protection first")
 

@@ -80,8 +80,9 @@ async def list_machine_ports(request: ListMachinePorts, context: Context) -> tup
 async def create_machine_port(request: CreateMachinePort, context: Context) -> MachinePortRecord:
     def create(transaction: TransactionContext) -> MachinePortRecord:
         machine = store.named(transaction.connection, MachineRecord, request.machine)
-        port = MachinePortRecord(request.id or transaction.new_id(), machine.id, request.mac, transaction.now_s)
-        port = _checked(transaction.connection, replace(port, attributes=request.attributes))
+        port_id = request.id or transaction.new_id()
+        port = MachinePortRecord(port_id, machine.id, request.mac, transaction.now_s, attributes=request.attributes)
+        port = _checked(transaction.connection, port)
         store.add(transaction.connection, port)
         return port
 
@@ -148,7 +149,8 @@ async def detach_machine_vif(request: DetachMachineVif, context: Context) -> Non
         machine = store.named(connection, MachineRecord, request.name)
         for port in _oldest_first(connection, machine_id=machine.id):
             if VIF in port.attributes and request.port in ("", port.attributes[VIF]):
-                _save(transaction, replace(port, attributes=bounded({**port.attributes, VIF: None})))
+                without_vif = bounded({**port.attributes, VIF: None})
+                _save(transaction, replace(port, attributes=without_vif))
                 return
         if request.port:
             raise RequestError(f"machine {machine.name} has no VIF {short(request.port)!r}")

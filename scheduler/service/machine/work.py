@@ -228,6 +228,7 @@ def _idle(transaction: TransactionContext, name: str) -> MachineRecord:
 
 
 def _refuse_deployed(machine: MachineRecord) -> None:
+    """Raise WrongStateForThis if the machine is deployed with an image."""
     if machine.state is State.DEPLOYED:
         raise WrongStateForThis(f"machine {machine.name} is deployed; run `ringstead machine undeploy` first")
 
@@ -286,7 +287,8 @@ async def check_machine(request: CheckMachine, context: Context) -> MachineDetai
     )
 
     def begin_report(transaction: TransactionContext) -> None:
-        change_check(transaction.connection, machine.id, lambda _: check_report.new_check(skipped, transaction.now_s))
+        report = check_report.new_check(skipped, transaction.now_s)
+        change_check(transaction.connection, machine.id, lambda _: report)
 
     return await subject.submit(check_report.KIND, machine.state, data, begin_report)
 
@@ -345,12 +347,14 @@ def _guest(connection: Connection, request: DeployMachine, shown: MachineDetails
     """Gather what cloud-init is told on the deployed machine: host name, SSH keys, user data and network interface."""
     machine = shown.record
     interfaces = []
-    keys = tuple(dict.fromkeys(key.line for text in request.ssh_keys for key in public_keys(text)))
+    lines = [key.line for text in request.ssh_keys for key in public_keys(text)]
+    keys = tuple(dict.fromkeys(lines))
     if len(keys) > KEYS_MAX:
         raise RequestError(f"a machine takes at most {KEYS_MAX} SSH keys")
     if request.port:
         port = read_port(connection, references.owned(connection, PortRecord, request.port, request.project))
-        mac = machine.hardware.inventory.boot_mac if machine.hardware.inventory else next(iter(shown.macs), "")
+        inventory = machine.hardware.inventory
+        mac = inventory.boot_mac if inventory else next(iter(shown.macs), "")
         if port.record.server_id or port.network.vni or not mac:
             raise RequestError(
                 "a machine needs a known MAC for a port, and the port must be free and on a plain network"

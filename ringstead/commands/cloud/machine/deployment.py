@@ -87,7 +87,9 @@ def undeploy(
     if serials and inventory:
         with for_people(session):
             print_disks(inventory, serials)
-    confirm(safe_text(f"Stop what runs on {record.name}, and erase {', '.join(serials)}?"), yes=yes or not serials)
+    if serials:
+        question = f"Stop what runs on {record.name}, and erase {', '.join(serials)}?"
+        confirm(safe_text(question), yes=yes)
     started = session.send(UndeployMachine(name, disks, quick, erase_devices), typed=True)
     outcome = "is available"
     if serials:

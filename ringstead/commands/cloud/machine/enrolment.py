@@ -50,7 +50,8 @@ def add(session: Session, name: str, inspect: bool, **options: Any) -> None:
         raise UsageError("the options of a BMC need --bmc URL")
     if options["bmc"] is not None and not options["bmc_user"]:
         raise UsageError("--bmc needs --bmc-user")
-    details = session.send(AddMachine(name, id=str(uuid.uuid4()), **machine_fields(name, options)), typed=True)
+    request = AddMachine(name, id=str(uuid.uuid4()), **machine_fields(name, options))
+    details = session.send(request, typed=True)
     if details.record.node:
         say(session, details, f"is enrolled as the node {details.record.node}")
     elif not (details.bmc or details.macs):

@@ -107,7 +107,8 @@ def follow_all(session: Session, machines: Sequence[MachineDetails]) -> Iterator
     with Progress(quiet=session.as_json, fit=True) as progress:
         display = _Display(progress, is_quiet=session.as_json)
         while machines:
-            abort = command_text("abort", machines[0].record.name if len(machines) == 1 else "NAME")
+            name = machines[0].record.name if len(machines) == 1 else "NAME"
+            abort = command_text("abort", name)
             progress.on_interrupt = f"only the wait is interrupted; the task goes on, and {abort} stops it"
             running = {each.record.name: each.work for each in machines if each.work and not each.work.held}
             for each in machines:

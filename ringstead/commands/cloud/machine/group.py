@@ -75,6 +75,7 @@ def _hardware_cell(details: MachineJson, column: str) -> object:
 
 
 def _state_text(details: MachineJson) -> str:
+    """Return a machine's state for the list, with a remark if it is in maintenance."""
     record = details["record"]
     return f"{record['state']} (maintenance)" if record["in_maintenance"] else record["state"]
 
@@ -133,6 +134,7 @@ def log(session: Session, name: str) -> None:
     """Print the log of its installer, or of its last task."""
     text = session.send(ShowMachineLog(name))["answer"]
     if text or session.as_json:
-        session.say({"log": text}, "\n".join(safe_text(line.expandtabs()) for line in text.splitlines()))
+        lines = [safe_text(line.expandtabs()) for line in text.splitlines()]
+        session.say({"log": text}, "\n".join(lines))
     else:
         click.echo(f"machine {safe_text(name)} has no log: no installer has called from it", err=True)

@@ -96,7 +96,8 @@ def _entries(document: dict[str, Any], path: Path) -> list[Entry]:
         values = _with_defaults(own, defaults)
         entries.append(Entry(_wanted(name, values), values.get("key", ""), values, f"{path}: {where}"))
     for key in ("bmc", "mac", "address", "key", "replace"):
-        refuse_shared(key, ((each.wanted.name, each.values.get(key, "")) for each in entries))
+        by_machine = [(each.wanted.name, each.values.get(key, "")) for each in entries]
+        refuse_shared(key, by_machine)
     return entries
 
 

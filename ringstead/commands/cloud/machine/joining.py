@@ -197,7 +197,8 @@ def join(
     has_no_data = options.pop("no_data_disk")
     if has_no_data and options["data_disks"]:
         raise UsageError("give either --data-disk or --no-data-disk")
-    fields = given(**{option: None if value == () else value for option, value in options.items()})
+    not_empty = {option: value for option, value in options.items() if value != ()}
+    fields = given(**not_empty)
     if has_no_data:
         fields["data_disks"] = ()
     run = _JoinRun(session, dry_run=dry_run)
@@ -246,7 +247,8 @@ def _prepare_file(run: _JoinRun, file: Path, keys_of: Callable[[tuple[str, ...]]
     from ringstead.commands.cloud.machine.join_file import read_entries
 
     entries = read_entries(file)
-    known = {each.record.name: each for each in run.session.send(ListMachines(), typed=True)}
+    enrolled = run.session.send(ListMachines(), typed=True)
+    known = {each.record.name: each for each in enrolled}
     steps: list[tuple[str, Request[MachineDetails], str]] = []
     for entry in entries:
         name = entry.wanted.name

@@ -107,6 +107,7 @@ def _machine_pairs(details: MachineDetails) -> Iterator[tuple[str, object]]:
 
 
 def print_check(check: Check) -> None:
+    """Print the report of a `machine check`: a table with each step's result."""
     rows = [[each.name, each.result.value, safe_text(each.detail)] for each in check.steps]
     print_table(["STEP", "RESULT", "DETAIL"], rows, right=())
 
