@@ -155,7 +155,7 @@ def cli(ctx: click.Context) -> None:
 
 
 def _prepare_logging(command: str | None) -> None:
-    """To be called before the command's module is imported."""
+    """Prepare logging for a command. To be called before the command's module is imported."""
     if command in _LOGGING:
         from ringstead.processes.logs import load_structlog
 
@@ -378,7 +378,7 @@ def main() -> NoReturn:
 
 
 def _spare_collections(arguments: list[str]) -> None:
-    """Cloud commands spend most of their time importing classes, which the garbage collector would only scan in vain."""
+    """Make garbage collection rare for cloud commands. They mostly import classes, which it would scan in vain."""
     module, _ = _ELSEWHERE.get(arguments[0] if arguments else "", ("", ""))
     if module.startswith("ringstead.commands.cloud."):
         gc.set_threshold(IMPORTED_OBJECTS_MAX)
@@ -392,14 +392,14 @@ def ring_main() -> NoReturn:
 
 
 def os_error_text(error: OSError) -> str:
-    """What the system refused, with the file that it was about, and what to do where the user is the wrong one."""
+    """Return what the system refused, with the file that it was about, and advice if the user is the wrong one."""
     what = f"{error.filename}: " if error.filename is not None else ""
     advice = "; run this as the user that the cluster runs as" if isinstance(error, PermissionError) else ""
     return f"{what}{error.strerror or error}{advice}"
 
 
 def _keep_details() -> str:
-    """Write the trace-back of a failure that nobody foresaw to a file: what a report needs, and no user wants to read."""
+    """Write the traceback of an unforeseen failure to a file, and return the words that tell the user where it is."""
     import tempfile
     import traceback
 
@@ -412,6 +412,7 @@ def _keep_details() -> str:
 
 
 def _fail(message: str, code: int) -> NoReturn:
+    """Print an error as one line on standard error, and exit with `code`."""
     from ringstead.commands.output import safe_text
     from ringstead_common.messages import short_message
 

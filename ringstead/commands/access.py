@@ -31,12 +31,14 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Target:
+    """The cluster that a command is about, as `--data` or `--config` names it."""
+
     data: Path
     config: Path | None = None
     """A proxy's settings, instead of a data directory."""
 
     def settings(self) -> ProxyConfig:
-        """The settings of one of its proxies. Raises RingsteadError."""
+        """Load the settings of one of the cluster's proxies. Raises RingsteadError."""
         from ringstead.settings.config_file import load
 
         if self.config is not None:
@@ -47,7 +49,7 @@ class Target:
 
 
 def service_settings(data: Path, config: Path | None, name: str) -> ServiceConfig:
-    """The settings in `config`, whose service says so itself; else of the service `name` of the cluster in `data`.
+    """Load the service settings in `config`, or else those of the service `name` of the cluster in `data`.
 
     For commands that speak to processes of this machine. Raises RingsteadError.
     """
@@ -63,7 +65,7 @@ def service_settings(data: Path, config: Path | None, name: str) -> ServiceConfi
 
 
 def cluster_settings(data: Path, config: Path | None) -> ProxyConfig:
-    """How to reach the cluster from here, by the settings of any service of this machine. Raises RingsteadError."""
+    """Return the settings for reaching the cluster, from those of any service of this machine. Raises RingsteadError."""
     settings = service_settings(data, config, "proxy-1")
     if isinstance(settings, ProxyConfig):
         return settings
@@ -88,7 +90,7 @@ def _guard_copy(settings: ProxyConfig) -> None:
 
 @asynccontextmanager
 async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
-    """Connections to every device, as a proxy has them."""
+    """Connect to every device, as a proxy does, and yield the cluster."""
     from proxy.store.replicas.cluster import Cluster
     from ringstead.rings.following import RingFollower
     from ringstead.rings.in_force import addresses
@@ -118,7 +120,7 @@ async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
 
 @asynccontextmanager
 async def open_store(settings: ProxyConfig) -> AsyncIterator[ObjectStore]:
-    """The store of a running cluster. Raises ClusterDown where too few devices are up to read or write."""
+    """Open and yield the store of a running cluster. Raises ClusterDown if too few devices are up to read or write."""
     from proxy.store.model import Unavailable
     from proxy.store.store import ObjectStore
     from ringstead.settings.master_keys import MasterKeyFile
@@ -135,7 +137,7 @@ async def open_store(settings: ProxyConfig) -> AsyncIterator[ObjectStore]:
 
 @asynccontextmanager
 async def open_identity(settings: ProxyConfig) -> AsyncIterator[Identity]:
-    """The users of a running cluster. Raises as `open_store`."""
+    """Open and yield the users of a running cluster. Raises what `open_store` does."""
     from proxy.identity.identity import Identity
     from ringstead.settings.cluster_key import load_cluster_key
 
@@ -163,7 +165,7 @@ async def _call(command: Callable[[], Awaitable[T]]) -> T:
 
 
 def with_store(data: Path, config: Path | None, work: Callable[[ObjectStore], Awaitable[T]]) -> T:
-    """Do something with the store of a running cluster. Raises RingsteadError."""
+    """Run `work` with the store of a running cluster, and return its result. Raises RingsteadError."""
     settings = Target(data, config).settings()
 
     async def run() -> T:

@@ -81,12 +81,13 @@ def open_backup(source: BackupSource) -> Iterator[Backup]:
 
 
 def read_recovery_key(file: str | None, wanted_id: str = "") -> RecoveryKey:
-    """The key from this file, the environment or a prompt. Raises UsageError."""
+    """Read the recovery key from this file, the environment or a prompt. Raises UsageError."""
     from proxy.store.encryption.recovery_key import BadRecoveryKey, RecoveryKey
 
+    text = os.environ.get(KEY_VARIABLE, "").strip()
     if file is not None:
         text = _key_text(file)
-    elif not (text := os.environ.get(KEY_VARIABLE, "").strip()):
+    elif not text:
         if not sys.stdin.isatty():
             raise UsageError(f"this needs the recovery key: give --recovery-key-file, or set {KEY_VARIABLE}")
         text = click.prompt(f"Recovery key {wanted_id}".strip(), hide_input=True, err=True)
@@ -97,6 +98,7 @@ def read_recovery_key(file: str | None, wanted_id: str = "") -> RecoveryKey:
 
 
 def _key_text(file: str) -> str:
+    """Return the content of the recovery key's file. The UsageError for an unreadable one does not repeat its name."""
     from ringstead_common.text import plain_utf8
 
     try:
@@ -107,6 +109,7 @@ def _key_text(file: str) -> str:
 
 
 def _read(source: BackupSource, scratch: Path) -> Backup:
+    """Fetch and read a backup, decrypting it if it is encrypted. Its files go into `scratch`."""
     from ringstead.control_data import archive, sealed_archive
     from ringstead.control_data.destinations import StoredBackup
 
@@ -134,12 +137,13 @@ def _read(source: BackupSource, scratch: Path) -> Backup:
 
 
 def _fetch(source: BackupSource, scratch: Path) -> Path:
-    """The backup as a regular file. One that was chosen from a folder or bucket keeps its name."""
+    """Return the backup as a regular file, fetched into `scratch` if need be. One from a folder or bucket keeps its name."""
     from proxy.store.encryption.recovery_key import BadRecoveryKey, RecoveryKey
     from ringstead.commands.access import run_command
     from ringstead.control_data.destinations import Folder
 
-    place, path = source.place, Path(source.place)
+    place = source.place
+    path = Path(place)
     with suppress(BadRecoveryKey):
         RecoveryKey.parse(place)
         raise UsageError("that is a recovery key; name the backup here, and the command asks for the key")
@@ -155,6 +159,7 @@ def _fetch(source: BackupSource, scratch: Path) -> Path:
 
 
 def _fetch_from_bucket(source: BackupSource, scratch: Path) -> Path:
+    """Download the backup that a URL names, or the newest one there, into `scratch`. Return its path."""
     from urllib.parse import unquote
 
     from proxy.sites.client import RemoteClient
@@ -183,6 +188,7 @@ def _fetch_from_bucket(source: BackupSource, scratch: Path) -> Path:
 
 
 async def _newest_name(destination: Destination, title: str) -> str:
+    """Find the newest backup in a folder or bucket, print its name, and return that."""
     from ringstead.control_data.destinations import newest
 
     name = newest(await destination.backups(), title).name

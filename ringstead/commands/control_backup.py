@@ -48,10 +48,12 @@ def backup_cluster(file: Path, encrypt: bool, data: Path, config: Path | None) -
         raise UsageError("a backup is not written to a terminal; name a file, or pipe it into a program")
     if not piped and file.exists():
         raise UsageError(f"{file} exists; give each backup a new name")
-    scratch = Path(click.get_current_context().with_resource(tempfile.TemporaryDirectory(prefix="ringstead-backup-")))
+    context = click.get_current_context()
+    scratch = Path(context.with_resource(tempfile.TemporaryDirectory(prefix="ringstead-backup-")))
 
     async def gather(machine: Machine) -> tuple[SiteKey | None, Backup]:
-        return await machine.site_key() if encrypt else None, await machine.collect(scratch)
+        key = await machine.site_key() if encrypt else None
+        return key, await machine.collect(scratch)
 
     site_key, backup = with_machine(data, config, gather)
     try:
@@ -78,12 +80,13 @@ def backup_cluster(file: Path, encrypt: bool, data: Path, config: Path | None) -
 
 
 def with_machine(data: Path, config: Path | None, work: Callable[[Machine], Awaitable[T]]) -> T:
-    """Do something with this machine's part of a running cluster. Raises RingsteadError."""
+    """Run `work` with this machine's part of a running cluster, and return its result. Raises RingsteadError."""
     from ringstead.commands.access import Target, open_store, run_command
     from ringstead.control_data.scheduled.machine import Machine
     from ringstead.one_machine.layout import DataDirectory
 
-    settings, directory = Target(data, config).settings(), DataDirectory(_folder(data, config))
+    settings = Target(data, config).settings()
+    directory = DataDirectory(_folder(data, config))
 
     async def run() -> T:
         async with open_store(settings) as store:
@@ -157,6 +160,7 @@ def backup_title(backup: Backup) -> str:
 
 
 def _folder(data: Path, config: Path | None) -> Path:
+    """Return the cluster's folder: `data`, or that of the file `config`, or the one above if that has cluster.toml."""
     if config is None:
         return data.absolute()
     folder = config.absolute().parent
@@ -164,7 +168,7 @@ def _folder(data: Path, config: Path | None) -> Path:
 
 
 def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: bool) -> tuple[list[Step], str]:
-    """The steps, and why the store's records have to wait, if they do."""
+    """Return the steps that restore `parts` of a backup, and why the store's records have to wait, if they do."""
     from ringstead.commands.access import open_store, run_command
     from ringstead.control_data import restore as plans
     from ringstead.control_data.backup import normal
@@ -217,6 +221,7 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
 
 
 def _apply(steps: Sequence[Step], proxy_file: Path) -> None:
+    """Carry out the steps of a restore: first those on this machine, then the records of the store."""
     from proxy.store.store import ObjectStore
     from ringstead.commands.access import open_cluster, run_command
     from ringstead.control_data.store_records import write_record

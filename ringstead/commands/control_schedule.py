@@ -60,11 +60,13 @@ def set_(
 
     async def work(machine: Machine) -> None:
         records = BackupRecords(machine.store)
-        present, ledger = await records.schedule(), await records.ledger()
+        present = await records.schedule()
+        ledger = await records.ledger()
         schedule = _changed(present, target and _target(target, machine.folder), every, keep)
         schedule = replace(schedule, proxy_file=proxy_file or schedule.proxy_file)
         earlier = await _prepare(machine, schedule, create) if target else []
-        is_restored = not ledger.active_since_s and (not target or (bool(earlier) and not ledger.number))
+        has_unrecorded_backups = bool(earlier) and not ledger.number
+        is_restored = not ledger.active_since_s and (not target or has_unrecorded_backups)
         if is_restored:  # a new key would replace the one that the restore brings back
             await records.set_schedule(schedule)
             click.echo(f"{schedule.target} has this cluster's backups from before a restore, so {_PAUSED}")
@@ -75,9 +77,8 @@ def set_(
         await records.resume()
         if ledger.last_good(schedule.target) is None or ledger.failures:
             await _back_up(machine, schedule)
-        click.echo(
-            f"Backups of control data: {BackupReport.of(schedule, await records.ledger(), records.now_s()).text}"
-        )
+        report = BackupReport.of(schedule, await records.ledger(), records.now_s())
+        click.echo(f"Backups of control data: {report.text}")
 
     _with_machine(data, config, work, changes=True)
 
@@ -92,7 +93,8 @@ def show(data: Path, config: Path | None, as_json: bool) -> None:
     from ringstead.control_data.scheduled.report import BackupReport
 
     async def work(machine: Machine) -> tuple[BackupReport, str | None]:
-        records, key = BackupRecords(machine.store), await machine.store.keys.site_key()
+        records = BackupRecords(machine.store)
+        key = await machine.store.keys.site_key()
         schedule = await records.schedule()
         report = BackupReport.of(schedule, await records.ledger(), records.now_s()) if schedule else BackupReport()
         return report, key.recovery_id if key else None
@@ -165,8 +167,10 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
     from ringstead.control_data.scheduled.records import BackupRecords
 
     async def work(machine: Machine) -> list[tuple[StoredBackup, str]]:
-        schedule, cluster_id = await _schedule(machine), machine.cluster_id
-        states = {one.name: one.state for one in (await BackupRecords(machine.store).ledger()).entries}
+        schedule = await _schedule(machine)
+        cluster_id = machine.cluster_id
+        ledger = await BackupRecords(machine.store).ledger()
+        states = {one.name: one.state for one in ledger.entries}
         async with machine.destination(schedule) as destination:
             if isinstance(destination, Folder):
                 await destination.check_mark(cluster_id)
@@ -198,19 +202,24 @@ def remove(data: Path, config: Path | None) -> None:
         await BackupRecords(machine.store).remove_schedule()
         return schedule
 
-    click.echo(f"Removed the schedule. The backups in {_with_machine(data, config, work).target} stay.")
+    removed = _with_machine(data, config, work)
+    click.echo(f"Removed the schedule. The backups in {removed.target} stay.")
 
 
 def _with_machine(
     data: Path, config: Path | None, work: Callable[[Machine], Awaitable[T]], *, changes: bool = False
 ) -> T:
-    """Do something with the services' rights, so that what works here also works on the schedule."""
+    """Run `work` with the services' rights, so that what works here also works on the schedule.
+
+    Work that `changes` the backups is refused in a copy of a cluster.
+    """
     from ringstead.commands.access import Target
     from ringstead.commands.control_backup import with_machine
     from ringstead.node.launch import as_owner_of
     from ringstead.settings.cluster_key import is_copy
 
-    data, config = data.absolute(), config and config.absolute()
+    data = data.absolute()
+    config = config and config.absolute()
     key_file = Target(data, config).settings().cluster_key_file
     if changes and is_copy(key_file):
         raise UsageError("this cluster is a copy, and leaves the original's backups alone; do this in the original")
@@ -219,6 +228,7 @@ def _with_machine(
 
 
 async def _schedule(machine: Machine) -> Schedule:
+    """Return the stored schedule. Raises UsageError if there is none."""
     from ringstead.control_data.scheduled.records import BackupRecords
 
     if (schedule := await BackupRecords(machine.store).schedule()) is None:
@@ -227,19 +237,20 @@ async def _schedule(machine: Machine) -> Schedule:
 
 
 def _target(text: str, cluster_folder: Path) -> str:
-    """The target as it is stored. Raises UsageError."""
+    """Check the value of `--to`, and return it as it is stored. Raises UsageError."""
     text = text.strip()
     if text.startswith("/") and text.isprintable():
         if Path(os.path.realpath(text)).is_relative_to(os.path.realpath(cluster_folder)):
             raise UsageError(f"{text} would be lost with the cluster's own folder; choose another disk or a remote")
         return "/" + os.path.normpath(text).lstrip("/")
-    if not _IN_BUCKET.fullmatch(text := text.removesuffix("/")):
+    text = text.removesuffix("/")
+    if not _IN_BUCKET.fullmatch(text):
         raise UsageError("--to takes a folder's absolute path, or REMOTE/BUCKET[/FOLDER] after `ringstead remote add`")
     return text
 
 
 def _changed(present: Schedule | None, target: str | None, every: str | None, keep: int | None) -> Schedule:
-    """The schedule with the options that were given. Raises UsageError."""
+    """Return the schedule with the options that were given. Raises UsageError."""
     from ringstead.control_data.scheduled.ledger import INTERVAL_S_MAX, INTERVAL_S_MIN, KEEP_MAX, Schedule
     from ringstead_common.durations import parse_duration_s
 
@@ -281,6 +292,7 @@ async def _prepare(machine: Machine, schedule: Schedule, create: bool) -> list[S
 
 
 async def _back_up(machine: Machine, schedule: Schedule, *, after: int | None = None, force: bool = False) -> None:
+    """Make a backup and print the result. `after` and `force` are the options of `backup control run`."""
     entry = await machine.back_up(schedule, after=after, force=force)
     lacking = "" if entry.has_scheduler else ", without scheduler records (none found from this machine)"
     click.echo(f"Wrote and read back {schedule.target}/{entry.name}, {size_text(entry.size_bytes)}{lacking}.")

@@ -18,19 +18,24 @@ ALIGNED_LENGTH_MAX: Final = 20
 
 
 def canonical_name(word: str, names: Collection[str]) -> str:
-    """The command that `word` means: `add-disk` for `create-disk`. A command of that very name always wins."""
+    """Return the command that `word` means: `add-disk` for `create-disk`. A command of that very name always wins."""
     verb, dash, noun = word.partition("-")
     meant = SYNONYMS.get(verb, verb) + dash + noun
     return meant if word not in names and meant in names else word
 
 
 def first_sentence(text: str) -> str:
-    sentence, stop, _ = " ".join(text.partition("\n\n")[0].split()).partition(". ")
+    """Return the first sentence of a help text, on one line."""
+    paragraph = text.partition("\n\n")[0]
+    line = " ".join(paragraph.split())
+    sentence, stop, _ = line.partition(". ")
     return sentence + stop.strip()
 
 
 class Group(click.Group):
-    """`sections` maps each heading of the help to the names of its commands, separated by spaces.
+    """A command group with synonyms, and with its help in sections.
+
+    `sections` maps each heading of the help to the names of its commands, separated by spaces.
 
     `more` imports further commands. It is called only for an unknown name or a list of all, so the others start sooner.
     """
@@ -49,7 +54,7 @@ class Group(click.Group):
         self._more = more
 
     def all_commands(self) -> Mapping[str, click.Command]:
-        """`commands`, with those of `more`."""
+        """Import the commands of `more`, and return all commands by name."""
         for command in self._more():
             self.add_command(command)
         return self.commands
@@ -61,7 +66,7 @@ class Group(click.Group):
         return self.commands.get(cmd_name) or self.commands.get(canonical_name(cmd_name, self.all_commands()))
 
     def summaries(self) -> dict[str, str]:
-        """The summary of each command that is not hidden."""
+        """Return the summary of each command that is not hidden."""
         return {
             name: command.short_help or first_sentence(command.help or "")
             for name, command in self.all_commands().items()
@@ -69,7 +74,7 @@ class Group(click.Group):
         }
 
     def sections(self) -> dict[str, list[str]]:
-        """The visible commands by heading. Those that no section names come last."""
+        """Return the visible commands by heading. Those that no section names come last."""
         sections = {heading: names.split() for heading, names in self._sections.items()}
         if rest := sorted(set(self.summaries()).difference(*sections.values())):
             sections["Other commands" if sections else "Commands"] = rest
@@ -81,6 +86,9 @@ class Group(click.Group):
         for heading, names in self.sections().items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), summaries[name]) for name in names], col_max=formatter.width)
-        if accepted := [word for word in SYNONYMS if canonical_name(word, summaries) != word]:
+        accepted = [
+            f"`{word}` for `{verb}`" for word, verb in SYNONYMS.items() if canonical_name(word, summaries) != word
+        ]
+        if accepted:
             formatter.write_paragraph()
-            formatter.write_text(f"You can write {' and '.join(f'`{w}` for `{SYNONYMS[w]}`' for w in accepted)}.")
+            formatter.write_text(f"You can write {' and '.join(accepted)}.")

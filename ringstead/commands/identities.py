@@ -23,7 +23,7 @@ LOOKUP_TIMEOUT_S = 3.0
 def with_identity(
     data: Path, config: Path | None, work: Callable[[Identity], Awaitable[T]], *, timeout_s: float = math.inf
 ) -> T:
-    """Do something with a running cluster's users. Raises RingsteadError."""
+    """Run `work` with a running cluster's users, and return its result. Raises RingsteadError."""
     import trio
 
     from ringstead.commands.access import Target, open_identity, run_command
@@ -40,7 +40,7 @@ def with_identity(
 
 
 def project_id(data: Path, config: Path | None, name: str) -> str:
-    """The ID of the project that was renamed to `name`. Otherwise, or if the store does not answer, `name` itself."""
+    """Return the ID of the project that was renamed to `name`; otherwise, or if the store does not answer, `name`."""
     if answer := ask_running(data, config, PROXY, "project_id", name=name):
         return str(answer["id"])
     import trio
@@ -62,7 +62,9 @@ def project_id(data: Path, config: Path | None, name: str) -> str:
 
 
 async def user_id(identity: Identity, name: str, project: str | None = None) -> str:
-    """The ID for PROJECT:NAME, or for a NAME: the user created in `project` or in NAME, else the only one so called."""
+    """Return the ID for PROJECT:NAME, or for a NAME: the user created in `project` or in NAME, else the only one so
+    called.
+    """
     guess = name if ":" in name else f"{project or name}:{name}"
     if ":" in name or await identity.users.find(guess):
         return guess
@@ -75,7 +77,7 @@ async def user_id(identity: Identity, name: str, project: str | None = None) -> 
 
 @asynccontextmanager
 async def naming_namesakes(identity: Identity, full_name: str) -> AsyncIterator[None]:
-    """If the user is missing, the error names users of that name in other projects. Raises RingsteadError.
+    """Add the users of the same name in other projects to an UnknownUser error, which becomes a RingsteadError.
 
     None of them is chosen: a repeated `user remove alice` must not remove another project's alice.
     """

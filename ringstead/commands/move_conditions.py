@@ -21,7 +21,10 @@ _ASK_S: Final = 10.0
 
 
 def conditions_of(settings: ProxyConfig, *, sizes: bool = False) -> Conditions:
-    """`sizes`: measure the fragments too. Raises RingsteadError."""
+    """Ask the cluster for the conditions of a ring change; with `sizes`, measure the fragments too.
+
+    Raises RingsteadError.
+    """
 
     async def ask() -> Conditions:
         async with open_cluster(settings) as cluster:
@@ -31,10 +34,15 @@ def conditions_of(settings: ProxyConfig, *, sizes: bool = False) -> Conditions:
 
 
 def follow_move(settings: ProxyConfig, generations: Generations) -> Iterator[Progress]:
-    """The progress whenever the next one is taken, with what the move waits for."""
-    conditions, asked_s, epochs = Conditions(), -math.inf, list[int]()
+    """Yield a move's present progress, with what it waits for, each time that the caller asks. It never ends."""
+    conditions = Conditions()
+    asked_s = -math.inf
+    epochs: list[int] = []
     while True:
         found = progress(settings, generations)
-        if found.under_way and (found.epochs != epochs or time.monotonic() >= asked_s + _ASK_S):
-            conditions, asked_s, epochs = conditions_of(settings), time.monotonic(), found.epochs
+        is_stale = found.epochs != epochs or time.monotonic() >= asked_s + _ASK_S
+        if found.under_way and is_stale:
+            conditions = conditions_of(settings)
+            asked_s = time.monotonic()
+            epochs = found.epochs
         yield replace(found, waits=tuple(map(str, waits(generations.rings, conditions))))

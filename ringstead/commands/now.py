@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Now:
+    """The state of a cluster's devices at one moment."""
+
     rings: tuple[Ring, ...]
     """In force, newest first."""
     states: Mapping[int, DeviceState]
@@ -34,14 +36,14 @@ class Now:
 
     @classmethod
     def assumed(cls, ring: Ring) -> Now:
-        """All devices of a ring, taken for well."""
+        """Return the state in which all devices of a ring are taken to be well."""
         from proxy.monitoring.health.availability import DeviceState
 
         return cls((ring,), {device.id: DeviceState() for device in ring.devices if device is not None}, {})
 
     @property
     def asked(self) -> bool:
-        """Whether this was measured."""
+        """Whether the devices were really asked, rather than `assumed` to be well."""
         return bool(self.used_bytes)
 
     @property
@@ -49,14 +51,14 @@ class Now:
         return frozenset(number for number, state in self.states.items() if not state.up)
 
     def titles(self, ids: Collection[int]) -> list[str]:
-        """These devices by the largest domains that they fill."""
+        """Return the names of these devices, grouped into the largest failure domains that they fill."""
         from proxy.monitoring.health.names import Names
 
         devices = {device.id: device for ring in reversed(self.rings) for device in ring.devices if device is not None}
         return list(Names(device for device in devices.values() if device.kind == "disk").largest(ids))
 
     def verdict_without(self, ids: Collection[int]) -> HealthVerdict:
-        """What would be said of the cluster if these devices went away too."""
+        """Return the verdict on the cluster's health if these devices went away too."""
         from proxy.monitoring.health.bodies import NO_CENSUS
         from proxy.monitoring.health.verdict import judge
 
@@ -64,18 +66,19 @@ class Now:
         return judge(self.rings, states, census=self.census or NO_CENSUS)
 
     def bodies_without(self, ids: Collection[int]) -> list[str]:
-        """What would become of the objects of storage policies if these devices were lost for good."""
+        """Return sentences on what would become of the objects of storage policies if these devices were lost for good."""
         from proxy.monitoring.health.body_loss import loss_texts
 
         return loss_texts(self.census, self.rings[0], self.states, ids) if self.census else []
 
     def replica_bytes(self, device: int) -> int:
-        """What a device holds for the ring's partitions: all but its fragments."""
-        return max(0, self.used_bytes[device] - (self.census.held_by(device).size_bytes if self.census else 0))
+        """Return how many bytes a device holds for the ring's partitions: all but its fragments."""
+        fragment_bytes = self.census.held_by(device).size_bytes if self.census else 0
+        return max(0, self.used_bytes[device] - fragment_bytes)
 
 
 def cluster_now(data: Path, config: Path | None, *, for_loss: bool = False) -> Now | None:
-    """Ask all devices; None where none answers. Raises RingsteadError for settings that make no sense."""
+    """Ask all devices for their state; None if none answers. Raises RingsteadError for settings that make no sense."""
     settings = cluster_settings(data, config)
     load_structlog()
 
@@ -92,7 +95,8 @@ def cluster_now(data: Path, config: Path | None, *, for_loss: bool = False) -> N
                 if figures is not None
             }
             taker = CensusTaker(ObjectStore(cluster))
-            census = await (taker.take_for_loss if for_loss else taker.take)(used_bytes.keys(), sizes=True)
+            take = taker.take_for_loss if for_loss else taker.take
+            census = await take(used_bytes.keys(), sizes=True)
             return Now(cluster.rings, states_of(cluster, answers), used_bytes, census) if used_bytes else None
 
     return run_command(ask)

@@ -28,14 +28,14 @@ class RateCommand(click.Command):
     """A command that takes rates: a negative one is said to be none, rather than an option that there is not."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """As click.Command. Raises UsageError too."""
+        """Raise UsageError for a negative rate, and otherwise parse as `click.Command` does."""
         for negative in filter(_NEGATIVE.fullmatch, args):
             parse_rate(negative)
         return super().parse_args(ctx, args)
 
 
 def data_option(function: F) -> F:
-    """`--data DIR`: the one-machine cluster that a command is about, or else this machine's node."""
+    """Add `--data DIR`: the one-machine cluster that a command is about, or else this machine's node."""
     return click.option(
         "--data",
         type=click.Path(path_type=Path, file_okay=False),
@@ -49,13 +49,13 @@ def data_option(function: F) -> F:
 
 
 def _or_this_node(ctx: click.Context, _: click.Parameter, data: Path) -> Path:
-    """The node's state folder, where no cluster was named and none is in ./data. `up` makes its own."""
+    """Return `--data`, or `default_data` if no cluster was named. `up` keeps ./data, where it makes its own."""
     named = ctx.get_parameter_source("data") is not click.core.ParameterSource.DEFAULT or ctx.params.get("config")
     return data if named or ctx.command.name == "up" else default_data()
 
 
 def default_data() -> Path:
-    """./data if it holds a cluster or this machine is no node, else the node's state folder. Raises ConfigError."""
+    """Return ./data if it holds a cluster or this machine is no node, else the node's state folder. Raises ConfigError."""
     from ringstead.node.location import node_file
 
     data = Path("data")
@@ -64,15 +64,17 @@ def default_data() -> Path:
     import tomllib
 
     with suppress(OSError, ValueError, KeyError, TypeError):  # checking all settings takes as long as a list command
-        if (state := Path(tomllib.loads(node_file().read_text())["state_dir"])).is_absolute():
-            return state
+        document = tomllib.loads(node_file().read_text())
+        state_dir = Path(document["state_dir"])
+        if state_dir.is_absolute():
+            return state_dir
     from ringstead.node.settings import load_settings
 
     return load_settings(node_file()).config.state_dir
 
 
 def config_option(function: F) -> F:
-    """`--config FILE`: any cluster, by the settings of a proxy on this machine."""
+    """Add `--config FILE`, which names any cluster by the settings of a proxy on this machine."""
     return click.option(
         "--config",
         type=click.Path(path_type=Path, dir_okay=False),
@@ -82,7 +84,7 @@ def config_option(function: F) -> F:
 
 
 def service_option(function: F) -> F:
-    """`--config FILE`: a node, by the settings of any service on it."""
+    """Add `--config FILE`, which names a node by the settings of any service on it."""
     return click.option(
         "--config",
         type=click.Path(path_type=Path, dir_okay=False),
@@ -110,7 +112,7 @@ DEVICE_CLASS = DeviceClassType()
 
 
 def bodies_only_option(function: F) -> F:
-    """`--bodies-only`, or its reverse; None without either."""
+    """Add `--bodies-only` and its reverse, `--with-records`. Without either, the value is None."""
     return click.option(
         "--bodies-only/--with-records",
         default=None,
@@ -122,18 +124,21 @@ class ImportedChoice(click.Choice[str]):
     """The values of an enum, or the keys of a table. Its module is imported only if the option is used or explained."""
 
     def __init__(self, module: str, name: str, *, case_sensitive: bool = True) -> None:
-        self._place = module, name
+        self._module = module
+        self._name = name
         self.case_sensitive = case_sensitive
 
     @cached_property
     def choices(self) -> tuple[str, ...]:  # type: ignore[override]
-        """Without an enum's empty value, which stands for the default."""
-        found: Iterable[Any] = getattr(import_module(self._place[0]), self._place[1])
-        return tuple(sorted(found) if isinstance(found, dict) else (each.value for each in found if each.value))
+        """The allowed values, without an enum's empty one, which stands for the default."""
+        found: Iterable[Any] = getattr(import_module(self._module), self._name)
+        if isinstance(found, dict):
+            return tuple(sorted(found))
+        return tuple(each.value for each in found if each.value)
 
 
 def file_text(file: BinaryIO | None) -> str:
-    """A short file that an option names; empty without one. Raises UsageError."""
+    """Return the text of a short file that an option names, or nothing without one. Raises UsageError."""
     from ringstead_common.text import NotText, text_of
 
     if file is None:

@@ -19,7 +19,7 @@ SECRET_KEY_VARIABLE: Final = "RINGSTEAD_REMOTE_SECRET_KEY"
 
 
 def remote_server(url: str, region: str | None, ca_file: BinaryIO | None, *, host_style: bool) -> SourceBucket:
-    """The server, without a bucket. Raises UsageError."""
+    """Return the server that these options describe, with its keys but without a bucket. Raises UsageError."""
     from proxy.migration.sources import SourceBucket
     from proxy.sites.remote_fields import FieldInvalid, parse_certificates, parse_keys, parse_region, parse_url
 
@@ -34,6 +34,7 @@ def remote_server(url: str, region: str | None, ca_file: BinaryIO | None, *, hos
 
 
 def _keys() -> tuple[str, str]:
+    """Read the remote's access key and secret key from the environment, or ask for them. Raises UsageError."""
     access, secret = (os.environ.get(name, "").strip() for name in (ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE))
     if not (access and secret) and not sys.stdin.isatty():
         raise UsageError(f"no keys for the remote: set {ACCESS_KEY_VARIABLE} and {SECRET_KEY_VARIABLE}")

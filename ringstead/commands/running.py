@@ -18,7 +18,7 @@ TIMEOUT_S: Final = 3.0
 def ask_running(
     data: Path, config: Path | None, process: str, operation: str, timeout_s: float = TIMEOUT_S, **arguments: Any
 ) -> Answer | None:
-    """The answer of a process. None if it is down, too slow, refuses, or runs a release without the operation."""
+    """Ask a process of this machine. Return None if it is down, too slow, refuses, or lacks the operation."""
     try:
         answer = ask(_socket(data, config, process), operation, timeout_s, **arguments)
     except RingsteadError:
@@ -27,7 +27,7 @@ def ask_running(
 
 
 def has_cloud(data: Path, config: Path | None) -> bool:
-    """Whether the cluster has a controller, running or not. `config` is the settings file of another service."""
+    """Return whether the cluster has a controller, running or not. `config` is the settings file of another service."""
     from ringstead.node.controllers.assignment import Assignment
     from ringstead.one_machine.layout import DataDirectory, load_shape
 
@@ -39,6 +39,7 @@ def has_cloud(data: Path, config: Path | None) -> bool:
 
 
 def _socket(data: Path, config: Path | None, process: str) -> Path:
+    """Return the path of a process's control socket. Without `config`, `controller` means the active one."""
     if config is None and process == "controller":
         return active_controller_path(data.absolute() / "run")
     if config is None:

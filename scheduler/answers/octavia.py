@@ -130,7 +130,7 @@ def balancer(details: BalancerDetails, record: BalancerRecord) -> Json:
 
 
 def whole_balancer(details: BalancerDetails) -> Json:
-    """With its parts in full, as the answer to its creation has them."""
+    """Return a load balancer with its parts in full, as the API answers its creation."""
     configuration, pools = details.configuration, []
     for each in configuration.pools:
         check = configuration.monitor_of(each.id)
@@ -188,7 +188,7 @@ def member(details: BalancerDetails, record: MemberRecord) -> Json:
 
 
 def monitor(details: BalancerDetails, record: MonitorRecord) -> Json:
-    """Only an HTTP or HTTPS check shows a request."""
+    """Return a health monitor as the API shows it. Only an HTTP or HTTPS check has the fields of a request."""
     return {
         **_common(details, record, MONITOR),
         **dict.fromkeys(() if record.kind in HTTP_CHECKS else ("http_method", "url_path", "expected_codes")),
@@ -200,7 +200,7 @@ def monitor(details: BalancerDetails, record: MonitorRecord) -> Json:
 
 
 def status_tree(details: BalancerDetails) -> Json:
-    """From the load balancer through its listeners to their members.
+    """Return the tree of states, from the load balancer through its listeners to their members.
 
     The API reference and gophercloud call a pool's monitor `healthmonitor`, and Octavia itself `health_monitor`.
     Only the reference has `pools` at the top, so an empty list is left out.

@@ -54,14 +54,14 @@ class UsageHistory:
     spans: tuple[Span, ...]
 
     def by_project(self) -> dict[str, list[Span]]:
-        """In the order of projects."""
+        """Return the spans of each project, in the order of projects."""
         found: dict[str, list[Span]] = {}
         for span in self.spans:
             found.setdefault(span.project, []).append(span)
         return dict(sorted(found.items()))
 
     def totals(self) -> dict[str, dict[str, float]]:
-        """Each project's figures, by their names in reports."""
+        """Return each project's figures, by their names in reports."""
         return {project: self._total(spans) for project, spans in self.by_project().items()}
 
     def _total(self, spans: Iterable[Span]) -> dict[str, float]:

@@ -16,7 +16,7 @@ FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
 
 
 def read_password(what: str, file: Path | None, variable: str, option: str) -> str:
-    """From a file, the environment, or a person; never from the command line, which others can see."""
+    """Read a password from `file`, the environment or a prompt; never from the command line, which others can see."""
     from ringstead_common.text import plain_utf8
 
     if file is not None:
@@ -41,7 +41,7 @@ def read_password(what: str, file: Path | None, variable: str, option: str) -> s
 
 
 def verify_setting(pins: tuple[str, ...], ca_file: Path | None, insecure: bool, system_ca: bool = False) -> str | None:
-    """The certificate options as the service takes them; None if none is given. Raises UsageError for several."""
+    """Return the certificate options as the service takes them, or None without any. Raises UsageError for several."""
     given = sum((bool(pins), ca_file is not None, insecure))
     if given > 1:
         raise UsageError("give only one of --fingerprint, --ca-file and --insecure")
@@ -51,4 +51,6 @@ def verify_setting(pins: tuple[str, ...], ca_file: Path | None, insecure: bool, 
         return f"pin:{','.join(pins)}"
     if ca_file is not None:
         return f"ca:{ca_file.absolute()}"
-    return "off" if insecure else "system" if system_ca else None
+    if insecure:
+        return "off"
+    return "system" if system_ca else None

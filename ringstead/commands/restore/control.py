@@ -58,7 +58,8 @@ async def await_devices(run: Run, store: ObjectStore) -> None:
 async def accept_loss(run: Run, store: ObjectStore) -> None:
     """Give up what only the lost disks held. Raises ClusterDown."""
     cluster = store.cluster
-    if not (fillings := loss.lost_fillings(cluster, await ask_statistics(cluster))):
+    fillings = loss.lost_fillings(cluster, await ask_statistics(cluster))
+    if not fillings:
         return
     names = ", ".join(cluster.replicas[number].device.name for number in fillings)
     click.echo(f"These disks are blank: {names}. If the former ones still exist, mount those instead.")
@@ -87,12 +88,12 @@ async def present_records(run: Run, store: ObjectStore) -> list[SavedRecord]:
 
 async def missing_records(run: Run, store: ObjectStore, proxy: ProxyConfig) -> list[SavedRecord]:
     """Return the backup's records that the store lacks, if the operator wants them back. Raises RingsteadError."""
-    steps = record_steps(
-        run.backup.records, await present_records(run, store), MasterKeyFile(proxy).load, overwrite=False
-    )
+    present = await present_records(run, store)
+    steps = record_steps(run.backup.records, present, MasterKeyFile(proxy).load, overwrite=False)
     records = [step.action for step in steps if step.verb == ADD and isinstance(step.action, SavedRecord)]
     if records:
-        users, buckets = (sum(one.kind == kind for one in records) for kind in ("users", BUCKETS))
+        users = sum(one.kind == "users" for one in records)
+        buckets = sum(one.kind == BUCKETS for one in records)
         others = count_text(len(records) - users - buckets, "other record")
         click.echo(f"The store lacks {count_text(users, 'user')}, {count_text(buckets, 'bucket')} and {others}.")
         run.require("Restore them?")
@@ -100,7 +101,7 @@ async def missing_records(run: Run, store: ObjectStore, proxy: ProxyConfig) -> l
 
 
 async def write_records(run: Run, store: ObjectStore, records: Sequence[SavedRecord]) -> None:
-    """Store them in their order. Raises ClusterDown."""
+    """Write records to the store in their order, and retry while it does not answer. Raises ClusterDown."""
     left = list(reversed(records))
 
     async def write() -> str:
@@ -114,12 +115,16 @@ async def write_records(run: Run, store: ObjectStore, records: Sequence[SavedRec
 
 async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) -> None:
     """See that a controller is active, with the best records that there are. Raises RingsteadError."""
-    members, key_file = members_of(run.backup), proxy.cluster_key_file
-    stored, began_s, has_asked = StoredDatabase(store, load_cluster_key(key_file)), trio.current_time(), False
+    members = members_of(run.backup)
+    key_file = proxy.cluster_key_file
+    stored = StoredDatabase(store, load_cluster_key(key_file))
+    began_s = trio.current_time()
+    has_asked = False
     has_copy = False
     judged: Head | None = None
 
     async def attempt() -> str:
+        """Try once to make a controller active. Return what is in the way, or nothing once one is."""
         nonlocal has_asked, has_copy, judged
         role = await local_role(proxy.socket_dir)
         states = await list_controllers(store, members, key_file)
@@ -146,7 +151,9 @@ async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) 
         answer = await ask_local(
             proxy.socket_dir, "controller", "controller.promote", PROMOTE_S_MAX, keep_local=not has_copy
         )
-        return "" if answer.get("active") else str(answer.get("error") or "the former controller's lease has not ended")
+        if answer.get("active"):
+            return ""
+        return str(answer.get("error") or "the former controller's lease has not ended")
 
     await run.wait(attempt, "see `ringstead controller status`")
 

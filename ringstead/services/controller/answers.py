@@ -58,14 +58,14 @@ Writers = Mapping[type[Request[Any]], Writer]
 
 
 def plain(record: Any) -> Answer:
-    """A record's fields, enums as their words."""
+    """Return a record's fields as JSON, with enums as their values and without its stamps."""
     values: Answer = asdict(record, dict_factory=without_stamps)
     values |= {key: dict(value) for key in values if isinstance(value := getattr(record, key), JsonFields)}
     return {key: value.value if isinstance(value, Enum) else value for key, value in values.items()}
 
 
 def task(record: TaskRecord) -> Answer:
-    """A task, without its lease and what it keeps in mind."""
+    """Return a task's JSON, without its lease and its private data."""
     return {
         "id": record.id,
         "kind": record.kind,
@@ -89,7 +89,7 @@ def task(record: TaskRecord) -> Answer:
 
 
 def awaited_task(record: TaskRecord) -> Answer:
-    """A task, with what has come of emptying or levelling hosts."""
+    """Return a task's JSON, with the servers that it has moved or left stranded."""
     moves = MovesProgress.of(record.data)
     return {"task": {**task(record), "moved": moves.moved, "stranded": dict(moves.stranded)}}
 
@@ -98,7 +98,7 @@ def awaited_task(record: TaskRecord) -> Answer:
 
 
 def _safety(disk: DiskSafety | None) -> Answer | None:
-    """Without `asdict`, which is too slow for long lists."""
+    """Return the JSON of a disk's safety. It avoids `asdict`, which is too slow for long lists."""
     if disk is None:
         return None
     copies = [{name: getattr(copy, name) for name in copy.__slots__} for copy in disk.copies]
@@ -108,27 +108,37 @@ def _safety(disk: DiskSafety | None) -> Answer | None:
 
 
 def server(details: ServerDetails) -> Answer:
-    """A server with the names of where it is, its volumes, and the work on it."""
-    fields = plain(details.record)
-    del fields["member_index"]
-    return {
-        **fields,
-        "asked_zone": details.record.zone,
-        "zone": details.zone,
-        "host": details.host,
-        "silence": details.silence,
-        **({"state": "error", "fault": details.loss} if details.loss and not details.task else {}),
-        **({"failover": details.failover.text} if details.failover else {}),
-        **({"not_restarted": details.not_restarted} if details.not_restarted else {}),
-        **({"stall": {**asdict(details.stall), "label": details.stall.label}} if details.stall else {}),
-        **({"recovery": {**asdict(details.recovery), "text": details.recovery.text}} if details.recovery else {}),
-        **({"hardware": summary} if (summary := details.record.options.hardware.summary()) else {}),
-        **({"machine_type": details.machine_type} if details.machine_type else {}),
-        **({"outdated_secure_boot": True} if details.outdated_secure_boot else {}),
-        "pool": details.pool,
-        "image": details.image,
-        "group": details.group,
-        **({} if details.status is None else {**asdict(details.status), "addresses": details.status.addresses}),
+    """Return a server's JSON, with the names of its place, its volumes and its task. The order of keys is released."""
+    answer = plain(details.record)
+    del answer["member_index"]
+    answer["asked_zone"] = details.record.zone
+    answer["zone"] = details.zone
+    answer["host"] = details.host
+    answer["silence"] = details.silence
+    if details.loss and not details.task:
+        answer["state"] = "error"
+        answer["fault"] = details.loss
+    if details.failover:
+        answer["failover"] = details.failover.text
+    if details.not_restarted:
+        answer["not_restarted"] = details.not_restarted
+    if details.stall:
+        answer["stall"] = {**asdict(details.stall), "label": details.stall.label}
+    if details.recovery:
+        answer["recovery"] = {**asdict(details.recovery), "text": details.recovery.text}
+    if hardware := details.record.options.hardware.summary():
+        answer["hardware"] = hardware
+    if details.machine_type:
+        answer["machine_type"] = details.machine_type
+    if details.outdated_secure_boot:
+        answer["outdated_secure_boot"] = True
+    answer["pool"] = details.pool
+    answer["image"] = details.image
+    answer["group"] = details.group
+    if details.status is not None:
+        answer |= asdict(details.status)
+        answer["addresses"] = details.status.addresses
+    answer |= {
         "safety": _safety(worst(details.disk_safety)),
         "disk_safety": [_safety(disk) for disk in details.disk_safety],
         "load": details.load and plain(details.load),
@@ -140,6 +150,7 @@ def server(details: ServerDetails) -> Answer:
         ],
         "task": None if details.task is None else task(details.task),
     }
+    return answer
 
 
 def shown_server(found: tuple[ServerDetails, tuple[SnapshotRecord, ...]]) -> Answer:
@@ -156,6 +167,7 @@ def server_work(work: ServerWork) -> Answer:
 
 
 def console_token(local_url: str, public_url: str, made: ConsoleToken) -> Answer:
+    """Return the JSON of a console token: the URLs with it, for browsers and for this machine, and its expiry."""
     query = f"?token={made.token}"
     return {"url": public_url + query, "local_url": local_url + query, "expires_s": made.expires_s}
 
@@ -182,13 +194,16 @@ def volume_work(work: VolumeWork) -> Answer:
 
 
 def group(details: GroupDetails) -> Answer:
+    """Return a server group's JSON, with the name, state and place of each member."""
     keep = ("id", "name", "state", "host", "zone")
     members = [server(each) for each in details.servers]
     return {**plain(details.record), "servers": [{key: member[key] for key in keep} for member in members]}
 
 
 def placement(report: PlacementReport) -> Answer:
-    found, by_id = report.placement, report.hosts
+    """Return the JSON of where a server would go, with the verdict on each host."""
+    found = report.placement
+    by_id = report.hosts
     return {
         "chosen": None if found is None else by_id[found.chosen.host_id].name,
         "chosen_id": None if found is None else found.chosen.host_id,
@@ -210,7 +225,7 @@ def placement(report: PlacementReport) -> Answer:
 
 
 def image(record: ImageRecord) -> Answer:
-    """An image; of a template, only the sizes of its further disks."""
+    """Return an image's JSON. Of a template's description it has only the sizes of the further disks."""
     further = [each.disk_bytes for each in data_images(record)]
     return {**plain(record), "template": bool(record.template), "data_disk_bytes": further}
 
@@ -229,8 +244,15 @@ def image_work(work: ImageWork) -> Answer:
 
 
 def pool(details: PoolDetails) -> Answer:
-    """A pool: no password, and of a certificate only how it is verified."""
-    record, seen = details.record, details.inventory
+    """Return a pool's JSON: no password, and of a certificate only how it is verified."""
+    record = details.record
+    seen = details.inventory
+    if not details.connected:
+        state = "not connected"
+    elif details.problem:
+        state = "down"
+    else:
+        state = "up"
     return {
         "id": record.id,
         "name": record.name,
@@ -239,7 +261,7 @@ def pool(details: PoolDetails) -> Answer:
         "verify": record.verify,
         "zone": details.zone,
         "zones": list(details.zones),
-        "state": "not connected" if not details.connected else "up" if not details.problem else "down",
+        "state": state,
         "problem": details.problem,
         "version": "" if seen is None else seen.version,
         "uuid": "" if seen is None else seen.pool,
@@ -260,7 +282,7 @@ def drain(work: Drain) -> Answer:
 
 
 def levelling(plan: Levelling) -> Answer:
-    """Moves in the order of their waves, and what share of each host is claimed before and after them."""
+    """Return the JSON of a rebalance: its moves by wave, and each host's claimed share before and after them."""
     moves = [
         {
             "server_id": move.server_id,
@@ -276,7 +298,7 @@ def levelling(plan: Levelling) -> Answer:
 
 
 def zone(details: ZoneDetails) -> Answer:
-    """What is in a zone, and what would be left without it."""
+    """Return the JSON of what is in a zone, and what would be left without it."""
     return {
         "zone": details.zone,
         "hosts": [asdict(host) for host in details.hosts],
@@ -290,7 +312,7 @@ def zone(details: ZoneDetails) -> Answer:
 
 
 def reconciled(found: Reconciled) -> Answer:
-    """What does not fit, and what is not ours."""
+    """Return the JSON of the differences between records and pools, and of what is foreign in the pools."""
     rows = [
         {
             "kind": finding.difference.kind.value,
@@ -308,7 +330,7 @@ def reconciled(found: Reconciled) -> Answer:
 
 
 def statistics(found: Statistics) -> Answer:
-    """Figures for `ringstead status`."""
+    """Return the controller's figures for `ringstead status`."""
     return {
         **asdict(found.executor),
         "servers": found.servers,
@@ -326,7 +348,7 @@ def statistics(found: Statistics) -> Answer:
 
 
 def _flat(details: Any) -> Answer:
-    """The fields of a record beside those of its details."""
+    """Return the fields of a record beside those of its details, in one object."""
     values = asdict(details, dict_factory=without_stamps)
     return plain(details.record) | {k: value for k, value in values.items() if k not in ("record", "task_id")}
 
@@ -356,7 +378,13 @@ def _router_work(work: RouterWork) -> Answer:
 
 
 def _floating(details: FloatingIpDetails) -> Answer:
-    return {**_flat(details), "state": "detached" if not details.router else "pending" if details.problem else "active"}
+    if not details.router:
+        state = "detached"
+    elif details.problem:
+        state = "pending"
+    else:
+        state = "active"
+    return {**_flat(details), "state": state}
 
 
 def _backup_work(work: BackupWork) -> Answer:
@@ -371,14 +399,17 @@ def _schedule(details: ScheduleDetails) -> Answer:
 
 
 def _one(noun: str, write: Callable[[Any], object] = plain) -> Writer:
+    """Return a writer that puts one resource's JSON under the key `noun`."""
     return lambda found: {noun: write(found)}
 
 
 def _many(noun: str, write: Writer = plain) -> Writer:
+    """Return a writer that puts the JSON of a list of resources under the key `noun`."""
     return lambda found: {noun: [write(each) for each in found]}
 
 
 def _all(write: Writer, *requests: type[Request[Any]]) -> Writers:
+    """Return the entries of `WRITERS` for several requests that share a writer."""
     return dict.fromkeys(requests, write)
 
 

@@ -35,17 +35,17 @@ __getattr__ = renamed_in(__name__)
 
 
 def may(caller: Caller, action: str, resource: Resource) -> bool:
-    """Operators may do everything, and nobody else is asked for here."""
+    """Return whether a caller may do something. Only operators reach this socket, and they may do everything."""
     return caller.admin
 
 
 def control_operations(cloud: CloudService) -> dict[str, Operation]:
-    """What the socket serves, by name. Console tokens come without URLs."""
+    """Return the socket's operations by name. Their console tokens come without URLs."""
     return _operations(cloud, answers.WRITERS)
 
 
 def console_operations(cloud: CloudService, local_url: str, public_url: str) -> dict[str, Operation]:
-    """Like `control_operations`, beside a console endpoint, which is at these URLs for this machine and for browsers."""
+    """Return `control_operations` with console tokens as URLs of the endpoint: one for this machine, one for browsers."""
     token = partial(answers.console_token, local_url, public_url)
     return _operations(cloud, {**answers.WRITERS, CreateConsoleToken: token})
 
@@ -62,7 +62,7 @@ def _operations(cloud: CloudService, writers: answers.Writers) -> dict[str, Oper
 
 
 def explained(operation: Callable[[Message], Awaitable[Answer]]) -> Operation:
-    """An operation whose foreseen failures are answers."""
+    """Wrap an operation so that it returns its foreseen failures as answers, with `error` and `code`."""
 
     async def answer(message: Message) -> Answer:
         try:

@@ -19,11 +19,12 @@ OPERATION: Final = "request"
 
 
 def encode_request(request: Request[Any]) -> dict[str, Any]:
-    """The arguments of OPERATION. Fields at their default are left out."""
+    """Return a request as the arguments of OPERATION. Fields at their default are left out."""
     return {"type": type(request).__name__, "fields": _encoded(request)}
 
 
 def _encoded(value: object) -> object:
+    """Return a value as JSON: dataclasses without their default fields, bytes in base64, enums as their values."""
     if isinstance(value, Mapping):
         return {_encoded(key): _encoded(each) for key, each in value.items()}
     if is_dataclass(value):

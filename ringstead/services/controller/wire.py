@@ -55,8 +55,9 @@ class _WrongType(Exception):
 
 
 def decode_request(message: Mapping[str, Any]) -> Request[Any]:
-    """The request in a message. Raises BadMessage, or what the request's own checks raise."""
-    name, fields = message.get("type"), message.get("fields", {})
+    """Return the request in a message. Raises BadMessage, or what the request's own checks raise."""
+    name = message.get("type")
+    fields = message.get("fields", {})
     if not isinstance(name, str) or not isinstance(fields, dict):
         raise BadMessage("a request needs `type`, the name of its class, and `fields`, an object")
     if name not in request_classes():
@@ -78,7 +79,7 @@ def decode_request(message: Mapping[str, Any]) -> Request[Any]:
 
 @cache
 def request_classes() -> Mapping[str, type[Request[Any]]]:
-    """Every request of `scheduler.requests` by its name, except those that carry a function or a stream."""
+    """Return every request of `scheduler.requests` by its name, except those that carry a function or a stream."""
     from scheduler.service.service import handlers
 
     ours = [each for each in handlers() if each.__module__.startswith("scheduler.requests.")]
@@ -86,6 +87,7 @@ def request_classes() -> Mapping[str, type[Request[Any]]]:
 
 
 def _is_data(annotation: object) -> bool:
+    """Return whether a type can travel as JSON: no function, stream or protocol occurs in it."""
     if get_origin(annotation) in (Callable, AsyncIterator) or getattr(annotation, "_is_protocol", False):
         return False
     parts = get_type_hints(annotation).values() if is_dataclass(annotation) else get_args(annotation)
@@ -93,7 +95,7 @@ def _is_data(annotation: object) -> bool:
 
 
 def _causes(error: Exception, path: str) -> Iterator[tuple[str, Exception]]:
-    """The errors inside one of cattrs' groups, each with the path of its field."""
+    """Yield the errors inside one of cattrs' groups, each with the path of its field."""
     if isinstance(error, ClassValidationError):
         of_fields, others = error.group_exceptions()
         inner = [(each, f"{path}.{note.name}") for each, note in of_fields]
@@ -103,7 +105,9 @@ def _causes(error: Exception, path: str) -> Iterator[tuple[str, Exception]]:
     else:
         yield path, error
         return
-    for each, where in [*((each, path) for each in others), *inner]:
+    for each in others:
+        yield from _causes(each, path)
+    for each, where in inner:
         yield from _causes(each, where)
 
 
@@ -111,7 +115,7 @@ def _causes(error: Exception, path: str) -> Iterator[tuple[str, Exception]]:
 
 
 def answer_type(request_class: type[Request[Any]]) -> Any:
-    """What a request is answered with: the `A` of its `Request[A]`."""
+    """Return the type of a request's answer: the `A` of its `Request[A]`."""
     request_class.load_types()
     answer = get_args(request_class.__orig_bases__[0])[0]  # type: ignore[attr-defined]
     return _resolved(answer, request_class.__module__)
@@ -119,6 +123,7 @@ def answer_type(request_class: type[Request[Any]]) -> Any:
 
 @cache
 def _resolved(answer: object, module: str) -> Any:
+    """Return an annotation with its quoted names evaluated in a module."""
     annotated = SimpleNamespace(__annotations__={"answer": answer})
     return get_type_hints(annotated, vars(sys.modules[module]))["answer"]
 
@@ -128,7 +133,7 @@ def encode_answer(request: Request[A], answer: A) -> Any:
 
 
 def decode_answer(request: Request[A], encoded: Any) -> A:
-    """The answer as the service gave it. Fields that this release lacks are ignored."""
+    """Rebuild the answer that the service gave from its JSON. Fields that this release lacks are ignored."""
     answer: A = _converter(strict=False).structure(encoded, answer_type(type(request)))
     return answer
 
@@ -138,7 +143,7 @@ def decode_answer(request: Request[A], encoded: Any) -> A:
 
 @cache
 def _converter(*, strict: bool) -> Converter:
-    """The strict one is for requests."""
+    """Return the converter for answers, or with `strict` for requests, which refuses unknown fields and wrong types."""
     converter = Converter(forbid_extra_keys=strict, unstruct_collection_overrides={set: list, frozenset: list})
     converter.register_unstructure_hook(bytes, lambda data: base64.b64encode(data).decode())
     converter.register_structure_hook(bytes, lambda text, _: base64.b64decode(text, validate=True))
@@ -164,17 +169,20 @@ def _converter(*, strict: bool) -> Converter:
 
 
 def _is_stored(annotation: object) -> bool:
+    """Return whether a type is a `JsonFields`, which travels as its stored JSON."""
     return isinstance(annotation, type) and issubclass(annotation, JsonFields)
 
 
 def _items(converter: Converter, values: Sequence[Any], annotation: Any) -> tuple[Any, ...]:
+    """Decode a JSON list into a tuple, each item by its type in `annotation`."""
     kinds = get_args(annotation)
     if get_origin(annotation) is not tuple or kinds[-1] is Ellipsis:
-        kinds = kinds[:1] * len(values)
+        kinds = (kinds[0],) * len(values)
     return tuple(converter.structure(value, kind) for value, kind in zip(values, kinds, strict=True))
 
 
 def _checked(kinds: tuple[type, ...], words: str, convert: Callable[[Any, Any], Any], value: Any, wanted: Any) -> Any:
+    """Return `convert(value, wanted)`. Raises _WrongType with `words` unless the value is exactly of one of `kinds`."""
     if type(value) not in kinds:
         raise _WrongType(words)
     return convert(value, wanted)

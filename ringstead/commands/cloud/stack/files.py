@@ -14,15 +14,19 @@ from scheduler.stacks.hot.references import environment_files, template_files
 
 
 def read_source(template: Path, environments: Sequence[Path], parameters: Sequence[str]) -> StackSource:
-    """Files are named relative to the template's folder, so the working directory changes nothing in a stack."""
+    """Read a template, its environments and every file that they refer to. Raises UsageError.
+
+    Files are named relative to the template's folder, so the working directory changes nothing in a stack.
+    """
     if not all("=" in each for each in parameters):
         raise UsageError("write each parameter as NAME=VALUE, such as --parameter flavor=small")
     files = _Files(template.parent)
     keys = tuple(files.key_of(each) for each in environments)
     waiting = template_files(files.read(template.name), template.name)
-    waiting += [each for key in keys for each in environment_files(files.read(key), key)]
+    for key in keys:
+        waiting += environment_files(files.read(key), key)
     parsed = {template.name}
-    for reference in waiting:
+    for reference in waiting:  # it grows as nested templates are parsed
         try:
             text = files.read(reference.key)
         except UsageError as error:
@@ -31,19 +35,27 @@ def read_source(template: Path, environments: Sequence[Path], parameters: Sequen
             parsed.add(reference.key)
             waiting += template_files(text, reference.key)
     used = {key: files.read(key) for key in (*keys, *(each.key for each in waiting))}
-    given = {name.strip(): value for name, value in (each.split("=", 1) for each in parameters)}
+    given = {}
+    for parameter in parameters:
+        name, _, value = parameter.partition("=")
+        given[name.strip()] = value
     return StackSource(files.read(template.name), template.name, used, keys, given)
 
 
 class _Files:
+    """The files of one stack. Each is read once, and together they keep within a stack's limits."""
+
     def __init__(self, folder: Path) -> None:
-        self._folder, self._left_bytes = folder, SOURCE_BYTES_MAX
+        self._folder = folder
+        self._left_bytes = SOURCE_BYTES_MAX
         self._texts: dict[str, str] = {}
 
     def key_of(self, path: Path) -> str:
+        """Return a file's name in the stack: its path relative to the template's folder."""
         return os.path.relpath(path.parent.resolve() / path.name, self._folder.resolve())
 
     def read(self, key: str) -> str:
+        """Return the text of the file with this name in the stack. Raises UsageError."""
         if key in self._texts:
             return self._texts[key]
         if "://" in key.removeprefix("file://"):

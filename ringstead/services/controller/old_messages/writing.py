@@ -51,7 +51,7 @@ _OTHER_NAMES: Final[Mapping[tuple[type[Request[Any]], ...], Callable[[Any], dict
 
 
 def old_message(request: Request[Any]) -> tuple[str, dict[str, Any]] | None:
-    """The operation and arguments that mean exactly this request; None if there are none."""
+    """Return the operation and arguments that mean exactly this request, or None if there are none."""
     message = dict(_flattened(request))
     for classes, rename in _OTHER_NAMES.items():
         if isinstance(request, classes):
@@ -66,7 +66,7 @@ def old_message(request: Request[Any]) -> tuple[str, dict[str, Any]] | None:
 
 
 def _flattened(value: Any) -> Iterator[tuple[str, Any]]:
-    """The fields of a value and of the values in it. Its own come last, so that they win."""
+    """Yield the fields of a value and of the values in it. Its own come last, so that they win."""
     parts = {field.name: getattr(value, field.name) for field in fields(value)}
     for part in filter(is_dataclass, parts.values()):
         yield from _flattened(part)
