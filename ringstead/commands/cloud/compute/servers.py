@@ -1,4 +1,4 @@
-"""`ringstead server`: create, list, show, delete, power, migrate, snapshot, revert, place."""
+"""`ringstead server`: create, clone, list, show, delete, power, migrate, snapshot, revert, place."""
 
 from __future__ import annotations
 
@@ -52,6 +52,7 @@ from ringstead.commands.sizes import SIZE
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.requests.servers import (
+    CloneServer,
     CreateServer,
     DeleteServer,
     DeleteServerSnapshot,
@@ -125,14 +126,13 @@ def _new_server(options: dict[str, Any], **more: Any) -> Any:
 def _more_commands() -> list[click.Command]:
     """Import and return the subcommands of `server` that are loaded only when they are needed."""
     from ringstead.commands.cloud.compute.adoption import adopt, disown
-    from ringstead.commands.cloud.compute.clone import clone
     from ringstead.commands.cloud.compute.console import console, log
     from ringstead.commands.cloud.compute.server_groups import group
     from ringstead.commands.cloud.compute.server_import import import_
     from ringstead.commands.cloud.compute.ssh import ssh
     from ringstead.commands.cloud.stats import server_stats
 
-    return [clone, adopt, disown, import_, console, log, ssh, server_stats, group]
+    return [adopt, disown, import_, console, log, ssh, server_stats, group]
 
 
 @click.group(
@@ -190,6 +190,21 @@ def create(
         labels=filled(tags=tags, metadata=metadata | _leave_zone_metadata(leave_zone)),
     )
     session.run(CreateServer(wanted=wanted), "server")
+
+
+@server.command()
+@click.argument("server")
+@click.argument("new_name", metavar="NAME")
+@click.option("--snapshot", metavar="NAME", help="Copy this snapshot of the server. It has no volumes.")
+@click.option("--no-volumes", is_flag=True, help="Copy no attached volume, except the one that it boots from.")
+@click.option("--zone", metavar="ZONE", help="Availability zone of the clone.  [as the server]")
+@click.option("--storage", type=click.Choice(["local", "shared", "ring"]), help="For all its disks.  [as the server]")
+@click.option("--start", is_flag=True, help="Start the clone.")
+@task_command
+def clone(session: Session, server: str, new_name: str, project: str, **options: Any) -> None:
+    """Copy a server with its disks and volumes. It may be running. The clone gets new MAC and IP addresses."""
+    wanted: Any = {"name": new_name, "id": str(uuid.uuid4()), **filled(**options)}
+    session.run(CloneServer(name=server, project=project, wanted=wanted), "server")
 
 
 @server.command(name="list")
