@@ -18,6 +18,7 @@ from ringstead.settings.figures import duration_text as duration_text
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import decimal_size_text as decimal_size_text
 from ringstead_common.control_characters import UNICODE_CONTROLS, replace_control
+from ringstead_common.counts import count_text as count_text
 from scheduler.formats.public_names import zone_label
 
 __getattr__ = renamed_in(__name__)
@@ -40,11 +41,6 @@ class SizeType(click.ParamType[float]):
         if not size:
             self.fail(f"{value!r} is not a size: write 120T, 1.5TiB or 100MB/s", param, ctx)
         return size
-
-
-def count_text(count: int, noun: str) -> str:
-    """Return a count with its noun: `1 partition`, `2 partitions`."""
-    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def print_table(
