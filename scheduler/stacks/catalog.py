@@ -14,14 +14,14 @@ from scheduler.stacks.resource_type import ResourceType
 
 @cache
 def resource_types() -> Mapping[str, ResourceType]:
-    """By name, and by each old name."""
-    modules = (
-        importlib.import_module(each.name) for each in pkgutil.walk_packages(types.__path__, f"{types.__name__}.")
-    )
-    found: list[ResourceType] = [each for module in modules for each in getattr(module, "TYPES", ())]
-    for each in found:
-        copyreg.pickle(type(each), _by_name)
-    return {name: each for each in found for name in (each.name, *each.old_names)}
+    """Return all resource types, by name and by each old name. The first call imports them."""
+    found: list[ResourceType] = []
+    for each in pkgutil.walk_packages(types.__path__, f"{types.__name__}."):
+        module = importlib.import_module(each.name)
+        found += getattr(module, "TYPES", ())
+    for kind in found:
+        copyreg.pickle(type(kind), _by_name)
+    return {name: kind for kind in found for name in (kind.name, *kind.old_names)}
 
 
 def _by_name(kind: ResourceType) -> tuple[Callable[[str], ResourceType], tuple[str]]:
@@ -30,4 +30,5 @@ def _by_name(kind: ResourceType) -> tuple[Callable[[str], ResourceType], tuple[s
 
 
 def _named(name: str) -> ResourceType:
+    """Return this process's type of that name. Unpickling calls it."""
     return resource_types()[name]

@@ -82,7 +82,10 @@ class Cloud(Protocol):
     def project(self) -> str: ...
 
     async def ask(self, request: Request[T]) -> T:
-        """Raises ServiceError. In a step, the engine repeats the whole method after BUSY and UNAVAILABLE."""
+        """Send a request to the cloud, and return its answer. Raises ServiceError.
+
+        In a step, the engine repeats the whole method after BUSY and UNAVAILABLE.
+        """
 
 
 class Preview(Cloud, Protocol):
@@ -98,7 +101,7 @@ class Preview(Cloud, Protocol):
     """For a type that has many alike: the demands that it has worked out, under keys of its choice."""
 
     def planned(self, reference: object) -> tuple[Schema, Values] | None:
-        """The type and properties of the resource to be created, if `reference` is its `Unknown`."""
+        """Return the type and properties of the resource to be created, if `reference` is its `Unknown`; otherwise None."""
 
     async def key_of(self, constraint: str, value: object, *, of_attribute: bool = False) -> str:
         """Find the key of what a property refers to. Empty if that is not known.
@@ -135,13 +138,13 @@ class Resource(Cloud, Protocol):
         """The root of the HTTP service, for links."""
 
     def part_id(self, key: str) -> str:
-        """A UUID that follows from `id` and the key."""
+        """Return the UUID for one of this resource's parts. It follows from `id` and the key, so a retry gets the same."""
 
     def is_protected(self, other_id: str) -> bool:
-        """Whether the stack has that resource as an external one, or under another deletion policy than `Delete`."""
+        """Tell whether the stack has that resource as an external one, or under another deletion policy than `Delete`."""
 
     def signal_url(self) -> str:
-        """A URL with a secret that works for this resource alone."""
+        """Return the URL that signals this resource. Its secret works for this resource alone."""
 
 
 class Step(Resource, Protocol):
@@ -167,10 +170,10 @@ class Step(Resource, Protocol):
     """For groups: it changes with the files and the environment that decide what a member is."""
 
     async def metadata_address(self, *, of_all_guests: bool) -> str:
-        """Empty unless the metadata service runs for some of the cloud's guests, or for all."""
+        """Return the metadata service's address; empty unless it serves some of the cloud's guests, or all if asked."""
 
     async def read_members(self, names: Collection[str] | None = None) -> Mapping[str, MemberState]:
-        """These members of the nested stack, or all."""
+        """Read the health and zones of this group's members from the cloud: those with these names, or all."""
 
     def now_s(self) -> float: ...
 
@@ -189,7 +192,7 @@ class Step(Resource, Protocol):
         """Poll with growing pauses until the result is not None. The stack's timeout ends it."""
 
     async def data_of(self, reference: str) -> Values:
-        """The present `data` of the project's stack resource that has this reference. Raises ResourceFailed."""
+        """Return the present `data` of the project's stack resource that has this reference. Raises ResourceFailed."""
 
     async def apply_members(self, members: Mapping[str, Member | None]) -> Mapping[str, tuple[Schema, Outcome]]:
         """Make the nested stack, which has this resource's id, consist of these members. Raises ResourceFailed.
@@ -208,10 +211,11 @@ class Signalled(Protocol):
     is_busy: bool
     """It is being changed, or waits for that."""
 
-    def save(self, **data: Any) -> None: ...
+    def save(self, **data: Any) -> None:
+        """Merge these keys into `data`. They are stored only if the signal is accepted."""
 
     def other(self, reference: str) -> Signalled:
-        """The project's stack resource that has this reference. Raises RequestError."""
+        """Return the project's stack resource that has this reference. Raises RequestError."""
 
     def request_update(self) -> None:
         """Have the engine call `update` on this resource alone, with unchanged properties."""
@@ -234,28 +238,34 @@ class ResourceType(Schema):
     """Its `data` is large, and is read only by `signal` and through `data_of`. Elsewhere it appears empty."""
 
     def affected_attributes(self, changed: Set[str]) -> set[str]:
-        """A plan takes these as unknown after an update in place. The engine keeps the values of all others."""
+        """Return the attributes that an update in place of these properties can change.
+
+        A plan takes them as unknown. The engine keeps the values of all others.
+        """
         return {each for name in changed for each in (name, *self.changes_attributes.get(name, ()))}
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
-        """The properties that force a replacement. Raises BadProperty for a change that can't be made."""
+        """Return those of the `changed` properties that force a replacement. Raises BadProperty for an impossible change."""
         known = self.properties or {}
         return {name for name in changed if name in known and known[name].on_change == "replace"}
 
     def effect(self, new: Values, changed: Set[str], *, is_replaced: bool) -> str:
-        """What a plan must warn of, such as a restart."""
+        """Return what a plan must warn of in this change, such as a restart; empty if there is nothing."""
         return ""
 
     def predict(self, properties: Values) -> Outcome | None:
-        """The outcome, if it follows from the properties alone."""
+        """Return the outcome if it follows from the properties alone, and otherwise None."""
         return None
 
     def outcome(self, members: Mapping[str, tuple[Schema, Outcome]], data: Values) -> Outcome:
-        """For groups: what follows from the outcomes of the members."""
+        """Return a group's outcome, which follows from the outcomes of its members. Other types don't use it."""
         return Outcome()
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
-        """What a creation takes, or an update of `old` in place. Raises BadProperty if the cloud would refuse it."""
+        """Return the quota and room that a creation takes, or an update of `old` in place.
+
+        Raises BadProperty if the cloud would refuse it.
+        """
         return Demand()
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
@@ -263,30 +273,30 @@ class ResourceType(Schema):
         return ()
 
     def held_ports(self, resource: Resource) -> Collection[str]:
-        """The ids of the ports that it gives up when it leaves, if the cloud does not know them as its own."""
+        """Return the ids of the ports that it gives up when it leaves, if the cloud does not know them as its own."""
         return ()
 
     async def data_at_risk(self, resource: Resource) -> str:
-        """The data that deleting it would destroy, such as `volume db of 20 GiB`. Empty if there is none."""
+        """Describe the data that deleting it would destroy, such as `volume db of 20 GiB`. Empty if there is none."""
         return ""
 
     async def deleted_along(self, resource: Resource) -> Collection[str]:
-        """The ids of the other resources that the cloud deletes with it."""
+        """Return the ids of the other resources that the cloud deletes with it."""
         return ()
 
     def data_dropped(self, old: Values, new: Values, secret: Collection[str]) -> str:
-        """The data that an update in place would destroy, which needs consent. A rollback must leave it.
+        """Describe the data that an update in place would destroy, which needs consent. Empty if there is none.
 
-        The text shows nothing of the `secret` properties.
+        A rollback must leave that data. The text shows nothing of the `secret` properties.
         """
         return ""
 
     def refusal_to_destroy(self, properties: Values) -> str:
-        """Why it can't be deleted while it has data, even with consent. Empty if it can."""
+        """Return why it can't be deleted while it has data, even with consent. Empty if it can."""
         return ""
 
     async def create(self, step: Step) -> Outcome:
-        """Return once the resource is usable."""
+        """Create the resource, or finish an earlier try. Return its outcome once it is usable."""
         return self.predict(step.properties) or Outcome()
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
@@ -294,7 +304,7 @@ class ResourceType(Schema):
         return await self.create(step)
 
     async def delete(self, step: Step) -> None:
-        """Return once it is gone, also if it never existed. The engine deletes a nested stack."""
+        """Delete the resource, and return once it is gone, also if it never existed. The engine deletes a nested stack."""
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
         """Read it from the cloud. None if it is gone."""
@@ -306,9 +316,11 @@ class ResourceType(Schema):
     async def reclaim(self, step: Step) -> None:
         """Undo `release`, because the resource stays after all. Its replacement has released them by now."""
 
-    async def suspend(self, step: Step) -> None: ...
+    async def suspend(self, step: Step) -> None:
+        """Stop the resource until `resume`, because its stack is suspended. Most types do nothing."""
 
-    async def resume(self, step: Step) -> None: ...
+    async def resume(self, step: Step) -> None:
+        """Undo `suspend`."""
 
     def signal(self, resource: Signalled, body: Values) -> str:
         """Take a signal, and return the text of its event. Raises RequestError."""

@@ -75,7 +75,7 @@ class Sealer:
         return Sealed(_seal(self._secrets, place, list(texts), clear), texts, size)
 
     def store_texts(self, connection: Connection, texts: Mapping[str, str]) -> None:
-        """Add those that the stack lacks, in the transaction that writes their columns."""
+        """Store those of these shared texts that the stack lacks. Call it in the transaction that writes their columns."""
         if not texts:
             return
         present = set(_stored_ids(connection, self._root_id))
@@ -85,6 +85,7 @@ class Sealer:
                 store.add(connection, StackSourceRecord(text_id, self._root_id, sealed))
 
     def _id_of(self, text: str) -> str:
+        """Return the id of a shared text's row: a keyed digest of the root stack's id and the text."""
         if text not in self._ids:
             pace(len(text))
             content = f"text of {self._root_id} ".encode() + text.encode(errors="surrogatepass")
@@ -96,7 +97,10 @@ class Opener:
     """Opens columns that were read in this transaction, also after its end. They share their texts in memory too."""
 
     def __init__(self, connection: Connection, secrets: PoolSecrets, columns: Iterable[bytes | None]) -> None:
-        """Raises ServiceError if an operation has dropped a text meanwhile, as it can with PostgreSQL."""
+        """Read the shared texts that these columns use.
+
+        Raises ServiceError if an operation has dropped a text meanwhile, as it can with PostgreSQL.
+        """
         wanted = sorted({text_id for column in columns for text_id in _split(column or b"")[0]})
         found = store.find_all(connection, StackSourceRecord, wanted) if wanted else []
         if len(found) < len(wanted):
@@ -114,6 +118,7 @@ class Opener:
         return _with_texts(value, [self._text(each) for each in ids]) if ids else value
 
     def _text(self, text_id: str) -> str:
+        """Return a shared text. It is unsealed on first use."""
         if text_id not in self._texts:
             pace(len(self._sealed[text_id]))
             clear = self._secrets.open_bytes(f"stack {text_id}", self._sealed[text_id])
@@ -123,7 +128,7 @@ class Opener:
 
 
 def with_changes(secrets: PoolSecrets, place: str, column: bytes | None, changes: Mapping[str, Any]) -> bytes:
-    """Change some keys of a sealed map. The column keeps its format and its texts."""
+    """Return a sealed map with some keys changed. The column keeps its format and its texts."""
     ids, value = _open(secrets, place, column) if column else ([], {})
     value.update(_with_markers(dict(changes), {}) if ids else changes)
     return _seal(secrets, place, ids, json.dumps(value).encode())
@@ -143,11 +148,13 @@ def drop_unused_texts(connection: Connection, root_id: str) -> None:
 
 
 def _stored_ids(connection: Connection, root_id: str) -> Iterable[str]:
+    """Return the ids of the shared texts that a root stack has stored."""
     query = select(_SOURCES.c.id).where(_SOURCES.c.root_id == root_id, _SOURCES.c.id.startswith(TEXT_PREFIX))
     return connection.scalars(query)
 
 
 def _seal(secrets: PoolSecrets, place: str, ids: list[str], clear: bytes) -> bytes:
+    """Return the column for the JSON in `clear`: sealed, and after a header with the `ids` of its texts if it has any."""
     sealed = secrets.seal_bytes(place, clear, ids)
     if not ids:
         return sealed
@@ -156,6 +163,7 @@ def _seal(secrets: PoolSecrets, place: str, ids: list[str], clear: bytes) -> byt
 
 
 def _open(secrets: PoolSecrets, place: str, column: bytes) -> tuple[list[str], Any]:
+    """Return the ids of a column's texts, and its unsealed value, which still has the markers."""
     ids, start = _split(column)
     return ids, json.loads(secrets.open_bytes(place, column[start:], ids))
 
@@ -165,11 +173,14 @@ def _split(column: bytes) -> tuple[list[str], int]:
     if not column.startswith(_MAGIC):
         return [], 0
     first = len(_MAGIC) + _COUNT_BYTES
-    end = min(first + int.from_bytes(column[len(_MAGIC) : first]) * _DIGEST_BYTES, len(column))
-    return [TEXT_PREFIX + column[at : at + _DIGEST_BYTES].hex() for at in range(first, end, _DIGEST_BYTES)], end
+    count = int.from_bytes(column[len(_MAGIC) : first])
+    end = min(first + count * _DIGEST_BYTES, len(column))
+    ids = [TEXT_PREFIX + column[at : at + _DIGEST_BYTES].hex() for at in range(first, end, _DIGEST_BYTES)]
+    return ids, end
 
 
 def _with_markers(value: Any, indexes: Mapping[str, int]) -> Any:
+    """Return a copy of a JSON value with a marker in place of each text in `indexes`. Strings like markers are escaped."""
     if isinstance(value, str):
         if value in indexes:
             return f"{_MARKER}{indexes[value]}"
@@ -183,6 +194,7 @@ def _with_markers(value: Any, indexes: Mapping[str, int]) -> Any:
 
 
 def _with_texts(value: Any, texts: list[str]) -> Any:
+    """Return a copy of a JSON value with the texts in place of their markers. It undoes `_with_markers`."""
     if isinstance(value, str):
         if not value.startswith(_MARKER):
             return value

@@ -1,4 +1,11 @@
-"""A stack's rows, unsealed: what the planner compares a template with, and what the engine changes."""
+"""A stack's rows, unsealed: what the planner compares a template with, and what the engine changes.
+
+A row is one *creation* of a resource, and is a `Node` in memory. During a replacement a name has several creations, of
+which one is current. A nested stack has no row of its own: its id is that of the resource that it is. So one `Tree` holds
+a root stack with all that is nested in it.
+
+A row has two sealed columns. The engine writes its `State`. The resource's type writes its `data`, also during signals.
+"""
 
 from __future__ import annotations
 
@@ -98,6 +105,7 @@ class Node:
 
     @classmethod
     def open(cls, opener: Opener, record: StackResourceRecord) -> Node:
+        """Unseal a row, and return its node. Fields of the state that this release does not know are left out."""
         stored = opener.open(state_place(record.id), record.sealed)
         state = State(**{key: each for key, each in stored.items() if key in State.__dataclass_fields__})
         data = opener.open(_data_place(record.id), record.sealed_data)
@@ -123,23 +131,28 @@ class Node:
 
     @property
     def type(self) -> ResourceType:
+        """The type that implements it. Raises ResourceFailed if this release lacks that."""
         kind = self.record.kind
-        if (found := NESTED_TEMPLATE if kind == STACK_TYPE else resource_types().get(kind)) is None:
+        found = NESTED_TEMPLATE if kind == STACK_TYPE else resource_types().get(kind)
+        if found is None:
             raise ResourceFailed(f"this controller's release has no type {kind}; upgrade it")
         return found
 
     @property
     def is_usable(self) -> bool:
+        """Whether it is the current creation of its name, and is complete."""
         return self.record.is_current and self.state.phase == "created"
 
     @property
     def properties(self) -> Values:
-        """With the defaults of those that a later release has added."""
-        return {name: each.default for name, each in (self.type.properties or {}).items()} | dict(self.state.properties)
+        """Its recorded properties, with the defaults of those that a later release has added."""
+        known = self.type.properties or {}
+        defaults = {name: each.default for name, each in known.items()}
+        return defaults | dict(self.state.properties)
 
     @property
     def outcome(self) -> Outcome:
-        """As of its last creation or update."""
+        """Its attributes, physical id and reference, as of its last creation or update."""
         return Outcome(self.state.attributes, self.state.physical_id, self.state.reference)
 
 
@@ -147,7 +160,8 @@ class Tree:
     """A root stack with the resources of all its nested stacks."""
 
     def __init__(self, stack: StackRecord, secrets: PoolSecrets, nodes: Iterable[Node] = ()) -> None:
-        self.stack, self.secrets = stack, secrets
+        self.stack = stack
+        self.secrets = secrets
         self.nodes: dict[str, Node] = {}
         self._names: dict[str, dict[str, list[Node]]] = defaultdict(dict)
         for node in nodes:
@@ -155,12 +169,12 @@ class Tree:
 
     @classmethod
     def read(cls, connection: Connection, secrets: PoolSecrets, stack: StackRecord) -> Tree:
-        """Read and unseal all rows. `Scopes.tree` does the second outside the transaction."""
+        """Read and unseal all rows of a root stack. `Scopes.tree` does the unsealing outside the transaction instead."""
         return SealedTree(connection, secrets, stack).open()
 
     @classmethod
     def read_above(cls, connection: Connection, secrets: PoolSecrets, stack: StackRecord, node_id: str) -> Tree:
-        """Only one resource and the nested stacks around it."""
+        """Read a partial tree: only one resource, and the nested stacks around it."""
         tree = cls(stack, secrets)
         while node_id != stack.id:
             record = store.get(connection, StackResourceRecord, node_id)
@@ -177,50 +191,56 @@ class Tree:
         self._names[node.record.stack_id][node.name].remove(node)
 
     def creations(self, stack_id: str, name: str) -> list[Node]:
-        """The current one of that name, and those that it has replaced and that are not deleted yet."""
+        """Return the nodes of a name in one stack: the current one, and the replaced ones that are not deleted yet."""
         return list(self._names[stack_id].get(name, ()))
 
     def current(self, stack_id: str, name: str) -> Node | None:
+        """Return the creation that a name now stands for in one stack, complete or not; None if there is none."""
         return next((each for each in self.creations(stack_id, name) if each.record.is_current), None)
 
     def children(self, stack_id: str) -> list[Node]:
-        """All creations in one root or nested stack."""
+        """Return all nodes directly in one root or nested stack, the replaced ones too."""
         return [node for nodes in self._names.get(stack_id, {}).values() for node in nodes]
 
     def kept(self) -> list[Node]:
-        """The resources that have outlived their members of scaling groups."""
+        """Return the resources that have outlived their members of scaling groups."""
         return [each for each in self.children(self.stack.id) if each.state.is_kept]
 
     def adopted(self) -> list[Node]:
-        """The kept resources that the stack also has as external ones. It must not delete them."""
+        """Return the kept resources that the stack also has as external ones. It must not delete them."""
         external = [each.state for each in self.nodes.values() if each.is_usable and each.state.external_id]
         # An `external_id` may be a name, or the beginning of an id.
         ids = {each.external_id for each in external} | {str(each.attributes.get("id")) for each in external}
         return [each for each in self.kept() if each.state.physical_id in ids]
 
     def deleted_with(self, node: Node) -> Iterator[Node]:
-        """What taking it out of its stack would delete."""
+        """Yield what removing this node from its stack would delete: itself and all inside it, unless retained or external."""
         if node.is_own:
             yield node
             for child in self.children(node.id):
                 yield from self.deleted_with(child)
 
     def lineage(self, node_id: str) -> list[Node]:
-        """The nested stacks around a resource from the outside in, and then the resource. Empty for the root."""
+        """Return the nested stacks around a resource from the outside in, and then the resource. Empty for the root."""
         node = self.nodes.get(node_id)
         return [*self.lineage(node.record.stack_id), node] if node else []
 
     def path(self, node: Node) -> str:
+        """Return a resource's name after those of the nested stacks around it, such as `web/0/server`."""
         return "/".join(each.name for each in self.lineage(node.id))
 
     def stack_name(self, stack_id: str) -> str:
         return self.stack.name if stack_id == self.stack.id else self.nodes[stack_id].record.nested_name
 
     def identity(self, stack_id: str) -> Identity:
+        """Return the id, name and project of a root or nested stack, which its template has as pseudo parameters."""
         return Identity(stack_id, self.stack_name(stack_id), self.stack.project)
 
     def default_name(self, record: StackResourceRecord) -> str:
-        """At most 63 characters, in lower case."""
+        """Return the name in the cloud of a resource that its template does not name: `STACK-PATH-SUFFIX`.
+
+        It has at most 63 characters, in lower case. The suffix is the end of the resource's id.
+        """
         names = [self.stack.name, *(each.name for each in self.lineage(record.stack_id)), record.name]
         words = "-".join(re.findall("[a-z0-9]+", " ".join(names).lower()))
         short = words if len(words) <= 50 else f"{words[:20].rstrip('-')}-{words[-29:].lstrip('-')}"
@@ -238,7 +258,7 @@ class SealedTree:
         self._opener = Opener(connection, secrets, columns)
 
     def open(self, only: Callable[[StackResourceRecord], bool] = lambda _: True) -> Tree:
-        """Unseal them. Those that `only` leaves out get an empty state."""
+        """Unseal the rows, and return their tree. Those that `only` rejects get an empty state. Large data is left out."""
         tree = Tree(self._stack, self._secrets)
         for record in paced(self._records):
             kind = resource_types().get(record.kind)
@@ -254,20 +274,32 @@ class RecordedResource:
     """The `Resource` of a node, for `observe`, `demand` and `data_at_risk`."""
 
     def __init__(self, tree: Tree, node: Node, ask: Ask, properties: Values | None = None) -> None:
-        self.tree, self.node, self._ask = tree, node, ask
-        self.id, self.name, self.stack_id = node.state.external_id or node.id, node.name, node.record.stack_id
-        self.project, self.default_name, self.data = tree.stack.project, tree.default_name(node.record), node.data
+        self.tree = tree
+        self.node = node
+        self._ask = ask
+        self.id = node.state.external_id or node.id
+        self.name = node.name
+        self.stack_id = node.record.stack_id
         self.stack_name = tree.stack_name(self.stack_id)
+        self.project = tree.stack.project
+        self.default_name = tree.default_name(node.record)
+        self.data = node.data
         self.properties = node.properties if properties is None else properties
 
     async def ask(self, request: Request[T]) -> T:
+        """Send a request to the cloud, and return its answer. Raises ServiceError."""
         answer: T = await self._ask(request)
         return answer
 
     def part_id(self, key: str) -> str:
+        """Return the UUID of one of this resource's parts. It follows from the resource's id and the key."""
         return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{self.id} {key}"))
 
     def is_protected(self, other_id: str) -> bool:
+        """Tell whether the stack must not delete that other resource: it is external, or has a policy other than `Delete`.
+
+        The policies of the nested stacks around it count too, unless this resource is also in them.
+        """
         if lineage := self.tree.lineage(other_id):
             own = self.tree.lineage(self.node.id)
             return any(each.state.deletion_policy != "Delete" for each in lineage if each not in own)
@@ -278,23 +310,30 @@ class RecordedResource:
         return self.tree.stack.api_url.removesuffix("/orchestration")
 
     def signal_url(self) -> str:
+        """Return the URL that signals this resource. Its secret works for this resource alone."""
         return f"{self.tree.stack.api_url}/signal/{self.node.id}/{signal_secret(self.tree.secrets, self.node.id)}"
 
 
 def signal_secret(secrets: PoolSecrets, resource_id: str) -> str:
+    """Return the secret in a resource's signal URL. It is derived from the id, and not stored."""
     return secrets.digest(f"signal {resource_id}")
 
 
 def reference_digest(secrets: PoolSecrets, project: str, reference: object) -> str:
-    """It includes the project, so a lookup can't find another project's resource."""
+    """Return the keyed digest by which a resource is found from its reference, which may be a secret.
+
+    It includes the project, so a lookup can't find another project's resource.
+    """
     return secrets.digest(f"reference {project}/{reference}")
 
 
 def state_place(resource_id: str) -> str:
+    """Return the label under which a resource's state is sealed, so that it opens in no other row or column."""
     return f"state of resource {resource_id}"
 
 
 def _data_place(resource_id: str) -> str:
+    """Return the label under which a resource's data is sealed, so that it opens in no other row or column."""
     return f"data of resource {resource_id}"
 
 
@@ -306,12 +345,13 @@ def change_state(connection: Connection, secrets: PoolSecrets, resource_id: str,
 
 
 def data_opener(connection: Connection, secrets: PoolSecrets, record: StackResourceRecord) -> Callable[[], Values]:
-    """Read what a resource's data needs. The result unseals it, also after the transaction."""
+    """Read what a resource's data needs, and return a function that unseals the data, also after the transaction."""
     opener = Opener(connection, secrets, [record.sealed_data])
     return partial(opener.open, _data_place(record.id), record.sealed_data)
 
 
 def open_data(connection: Connection, secrets: PoolSecrets, record: StackResourceRecord) -> Values:
+    """Return the unsealed data that a resource's type has saved."""
     return data_opener(connection, secrets, record)()
 
 
@@ -329,11 +369,14 @@ def merge_data(
 
 
 def add_source(connection: Connection, secrets: PoolSecrets, root_id: str, source_id: str, source: StackSource) -> None:
+    """Seal a root stack's template, files, environments and parameters, and store them under `source_id`."""
     parts = {each.name: getattr(source, each.name) for each in fields(source)}
     sealed = secrets.seal_bytes(f"stack source {source_id}", b"".join(json_pieces(parts)))
     store.add(connection, StackSourceRecord(source_id, root_id, sealed))
 
 
 def read_source(connection: Connection, secrets: PoolSecrets, source_id: str) -> StackSource:
-    stored = secrets.open_json(f"stack source {source_id}", store.get(connection, StackSourceRecord, source_id).sealed)
+    """Read and unseal what `add_source` has stored. Raises NoSuchRecord."""
+    record = store.get(connection, StackSourceRecord, source_id)
+    stored = secrets.open_json(f"stack source {source_id}", record.sealed)
     return StackSource(**stored | {"environments": tuple(stored["environments"])})

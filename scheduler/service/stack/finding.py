@@ -40,35 +40,38 @@ def check_stack_name(name: str) -> None:
 
 @dataclass(frozen=True)
 class Found:
-    """`root` is None for a deleted stack."""
+    """A stack that was found, with the record of its root stack. `root` is None for a deleted stack."""
 
     summary: StackSummary
     root: StackRecord | None
 
 
 def find(connection: Connection, name: str, project: str) -> Found:
-    """With an empty project, anybody's. Raises NoSuchRecord."""
+    """Find a root, nested or deleted stack by name or id; a deleted one only by id. Raises NoSuchRecord.
+
+    With an empty project, it may be anybody's.
+    """
     try:
         root = references.owned(connection, StackRecord, name, project)
         return Found(summary_of(root), root)
     except store.NoSuchName:
         if not name:
             raise
-        for record in (
-            each
-            for key in ("id", "nested_name")
-            for each in store.filtered(connection, StackResourceRecord, **{key: name})
-        ):
-            root = store.get(connection, StackRecord, record.root_id)
-            if record.nested_name and project in ("", root.project):
-                return Found(summary_of_nested(root, record), root)
+        for column in ("id", "nested_name"):
+            for record in store.filtered(connection, StackResourceRecord, **{column: name}):
+                root = store.get(connection, StackRecord, record.root_id)
+                if record.nested_name and project in ("", root.project):
+                    return Found(summary_of_nested(root, record), root)
         for deleted in store.filtered(connection, DeletedStackRecord, id=name, owner=project):
             return Found(summary_of_deleted(deleted), None)
         raise
 
 
 def locked(connection: Connection, name: str, project: str) -> tuple[StackRecord, str]:
-    """The root, and the id of the stack that is named. Raises NoSuchRecord."""
+    """Lock the root of the named stack, which may be nested.
+
+    Return the root, and the named stack's id. Raises NoSuchRecord.
+    """
     found = find(connection, name, project)
     if found.root is None:
         raise store.NoSuchName(StackRecord, name, project)
@@ -76,7 +79,7 @@ def locked(connection: Connection, name: str, project: str) -> tuple[StackRecord
 
 
 def locked_root(connection: Connection, name: str, project: str) -> StackRecord:
-    """Raises NoSuchRecord, and RequestError for a nested stack."""
+    """Lock and return the named root stack. Raises NoSuchRecord, and RequestError for a nested stack."""
     root, stack_id = locked(connection, name, project)
     if stack_id != root.id:
         raise RequestError(f"stack {name} is nested; change its root stack {root.name} instead")
@@ -92,12 +95,14 @@ async def reading_tree(context: Context, root: StackRecord) -> AsyncIterator[Tre
 
 
 def resource_id(connection: Connection, stack_id: str, path: str) -> str:
-    """Of the current resource with that name or path. Raises NoSuchRecord."""
+    """Return the id of the stack's current resource with this name or path. Raises NoSuchRecord."""
+    found_id = stack_id
     for name in path.split("/"):
-        rows = store.filtered(connection, StackResourceRecord, stack_id=stack_id, name=name) if name else []
-        if not (stack_id := next((each.id for each in rows if each.is_current), "")):
+        rows = store.filtered(connection, StackResourceRecord, stack_id=found_id, name=name) if name else []
+        found_id = next((each.id for each in rows if each.is_current), "")
+        if not found_id:
             raise no_such_resource(path)
-    return stack_id
+    return found_id
 
 
 def no_such_resource(path: str) -> store.NoSuchRecord:
@@ -105,27 +110,26 @@ def no_such_resource(path: str) -> store.NoSuchRecord:
 
 
 def current_nodes(tree: Tree, stack_id: str) -> list[Node]:
-    """A replaced resource stands for its name only if it is the last one, as after a deletion that has failed."""
-    return list(
-        {
-            each.name: each
-            for each in sorted(tree.children(stack_id), key=lambda each: (each.name, each.record.is_current))
-        }.values()
-    )
+    """Return one node for each name in a stack, sorted by name.
+
+    That is the current one. A replaced one stands for its name only if none is current, as after a failed deletion.
+    """
+    current_last = sorted(tree.children(stack_id), key=lambda each: (each.name, each.record.is_current))
+    by_name = {each.name: each for each in current_last}
+    return list(by_name.values())
 
 
 def summary_of(stack: StackRecord) -> StackSummary:
+    """Return the summary of a root stack."""
     return StackSummary(
-        *(
-            stack.id,
-            stack.name,
-            stack.project,
-            stack.action,
-            stack.status,
-            stack.reason,
-            stack.created_s,
-            stack.updated_s,
-        ),
+        id=stack.id,
+        name=stack.name,
+        project=stack.project,
+        action=stack.action,
+        status=stack.status,
+        reason=stack.reason,
+        created_s=stack.created_s,
+        updated_s=stack.updated_s,
         description=stack.description,
         tags=stack.tags,
         timeout_s=stack.timeout_s,
@@ -137,10 +141,16 @@ def summary_of(stack: StackRecord) -> StackSummary:
 
 
 def summary_of_nested(root: StackRecord, record: StackResourceRecord) -> StackSummary:
+    """Return the summary of a nested stack, from the row of the resource that it is."""
     reason = record.reason if record.status == FAILED else usual_reason(record.action, record.status)
-    own = (record.id, record.nested_name, root.project, record.action, record.status, reason, record.created_s)
     return StackSummary(
-        *own,
+        id=record.id,
+        name=record.nested_name,
+        project=root.project,
+        action=record.action,
+        status=record.status,
+        reason=reason,
+        created_s=record.created_s,
         updated_s=0.0 if record.action == CREATE else record.updated_s,
         timeout_s=root.timeout_s,
         user=root.author.user,
@@ -150,5 +160,16 @@ def summary_of_nested(root: StackRecord, record: StackResourceRecord) -> StackSu
 
 
 def summary_of_deleted(stack: DeletedStackRecord) -> StackSummary:
-    own = (stack.id, stack.name, stack.owner, DELETE, COMPLETE, usual_reason(DELETE, COMPLETE), stack.created_s)
-    return StackSummary(*own, deleted_s=stack.deleted_s, tags=stack.tags, user=stack.user)
+    """Return the summary of a deleted stack, from its tombstone."""
+    return StackSummary(
+        id=stack.id,
+        name=stack.name,
+        project=stack.owner,
+        action=DELETE,
+        status=COMPLETE,
+        reason=usual_reason(DELETE, COMPLETE),
+        created_s=stack.created_s,
+        deleted_s=stack.deleted_s,
+        tags=stack.tags,
+        user=stack.user,
+    )

@@ -29,6 +29,7 @@ from scheduler.transactions.operations import WrongStateForThis, check_name
 @handles(PlanStack)
 @sources.limit_concurrency
 async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
+    """Return the plan of an update of the named stack, or of a creation if there is none. It changes nothing."""
     new = StackRecord("", request.name, check_name("project", request.project), 0.0)
     found = None
     if not request.is_new:
@@ -43,7 +44,12 @@ async def plan_stack(request: PlanStack, context: Context) -> StackPlan:
 
 
 async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
-    stack, planner = tree.stack, _planner(context, tree, with_properties=request.with_properties)
+    """Validate the request's source, and plan it against `tree`, whose stack has no id if it is new.
+
+    Raises TemplateError for a mistake in the source, and for a name that the cloud lacks.
+    """
+    stack = tree.stack
+    planner = _planner(context, tree, with_properties=request.with_properties)
     if stack.action == SUSPEND:
         planner.preview.add_problem(f"stack {stack.name} is suspended; resume it first")
     if stack.id:
@@ -52,16 +58,12 @@ async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
         )
     else:
         check_stack_name(stack.name)
-        wanted = await sources.for_creation(
-            context, request.source, Identity(stack_name=stack.name, project_id=stack.project)
-        )
+        identity = Identity(stack_name=stack.name, project_id=stack.project)
+        wanted = await sources.for_creation(context, request.source, identity)
         planner.preview.demands[f"stack {stack.name}"] = Demand({"stacks": 1})
     missing = await sources.missing_names(sources.CallersCloud(context, stack.project), wanted)
-    async for node in in_turns(tree.nodes.values() if request.converge else ()):
-        if node.record.is_current and node.state.phase == "created" and not node.state.is_released:
-            seen = await node.type.observe(RecordedResource(tree, node, planner.preview.ask), node.outcome)
-            fault, differences = findings(node.state, seen)
-            node.state = replace(node.state, fault=fault, drifted=sorted(differences))
+    if request.converge:
+        await _note_drift(tree, planner.preview)
     await planner.plan(Forecast(wanted.scope, stack.id))
     await planner.check_kept()
     problems = await planner.preview.problems()
@@ -79,9 +81,20 @@ async def _plan(request: PlanStack, context: Context, tree: Tree) -> StackPlan:
     )
 
 
+async def _note_drift(tree: Tree, preview: CloudPreview) -> None:
+    """Compare the resources with the cloud, and note their faults and changed properties in this copy of the tree."""
+    async for node in in_turns(tree.nodes.values()):
+        if node.is_usable and not node.state.is_released:
+            seen = await node.type.observe(RecordedResource(tree, node, preview.ask), node.outcome)
+            fault, differences = findings(node.state, seen)
+            node.state = replace(node.state, fault=fault, drifted=sorted(differences))
+
+
 @handles(PlanStackDeletion)
 async def plan_stack_deletion(request: PlanStackDeletion, context: Context) -> StackPlan:
-    async with reading_tree(context, await _root(context, request.name, request.project)) as tree:
+    """Return what deleting the stack would delete and retain. It changes nothing."""
+    root = await _root(context, request.name, request.project)
+    async with reading_tree(context, root) as tree:
         planner = _planner(context, tree)
         adopted = {each.id for each in tree.adopted()}
         await planner.remove(each for each in tree.children(tree.stack.id) if each.id not in adopted)
@@ -91,7 +104,9 @@ async def plan_stack_deletion(request: PlanStackDeletion, context: Context) -> S
 async def require_consent(context: Context, stack: StackRecord, scope: Bound, consent: Sequence[str]) -> None:
     """Refuse an update before it begins, if it surely needs more consent. The engine checks again at each step."""
     async with reading_tree(context, stack) as tree:
-        if all(type(each.type).data_at_risk is ResourceType.data_at_risk for each in tree.nodes.values()):
+        classes = (type(each.type) for each in tree.nodes.values())
+        may_hold_data = any(each.data_at_risk is not ResourceType.data_at_risk for each in classes)
+        if not may_hold_data:
             return
         planner = _planner(context, tree, checks_cloud=False)
         await planner.plan(Forecast(scope, stack.id))
@@ -101,10 +116,12 @@ async def require_consent(context: Context, stack: StackRecord, scope: Bound, co
 
 
 async def _root(context: Context, name: str, project: str) -> StackRecord:
+    """Read the named root stack. Raises NoSuchRecord, and RequestError for a nested stack."""
     return await context.read(lambda connection: locked_root(connection, name, project))
 
 
 def _planner(context: Context, tree: Tree, *, checks_cloud: bool = True, with_properties: bool = False) -> Planner:
+    """Return a planner for this tree that asks the cloud with the caller's rights."""
     preview = CloudPreview(sources.CallersCloud(context, tree.stack.project), context.tools.now_s)
     compute = context.service.stacks.scopes.computing.of(tree.stack.project)
     return Planner(tree, preview, compute, checks_cloud, with_properties, context.tools.has_format_5())

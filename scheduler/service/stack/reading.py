@@ -66,30 +66,31 @@ from scheduler.stacks.state import Node, Tree
 
 @handles(ListStacks)
 async def list_stacks(request: ListStacks, context: Context) -> tuple[StackSummary, ...]:
-    project, resources = context.searched(request.project), store.TABLES[StackResourceRecord]
+    """Return the stacks that the caller may see, sorted by name; on request with the nested and the deleted ones."""
+    project = context.searched(request.project)
+    resources = store.TABLES[StackResourceRecord]
 
-    def read(connection: Connection) -> Iterator[StackSummary]:
+    def read(connection: Connection) -> list[StackSummary]:
+        found = []
         for root in store.filtered(connection, StackRecord, project=project):
-            query = select(func.min(resources.c.name)).filter_by(root_id=root.id, status=FAILED)
-            failed = connection.scalar(query) if root.status == COMPLETE else None
-            yield replace(finding.summary_of(root), failed_resource=failed or "")
+            first_failed = select(func.min(resources.c.name)).filter_by(root_id=root.id, status=FAILED)
+            failed = connection.scalar(first_failed) if root.status == COMPLETE else None
+            found.append(replace(finding.summary_of(root), failed_resource=failed or ""))
             if request.with_nested:
-                rows = connection.execute(
-                    select(resources).where(resources.c.root_id == root.id, resources.c.nested_name != "")
-                )
-                yield from (finding.summary_of_nested(root, store.from_row(StackResourceRecord, row)) for row in rows)
+                nested = select(resources).where(resources.c.root_id == root.id, resources.c.nested_name != "")
+                records = (store.from_row(StackResourceRecord, row) for row in connection.execute(nested))
+                found += [finding.summary_of_nested(root, record) for record in records]
         if request.with_deleted:
-            yield from map(finding.summary_of_deleted, store.filtered(connection, DeletedStackRecord, owner=project))
+            found += map(finding.summary_of_deleted, store.filtered(connection, DeletedStackRecord, owner=project))
+        return sorted(found, key=lambda each: each.name)
 
-    return context.visible(
-        "stack", await context.read(lambda connection: sorted(read(connection), key=lambda each: each.name))
-    )
+    return context.visible("stack", await context.read(read))
 
 
 @handles(ListScalingStacks)
 async def list_scaling_stacks(request: ListScalingStacks, context: Context) -> tuple[ScalingStack, ...]:
+    """Return the stacks that have a scaling group, each with whether its author still has the rights to scale it."""
     project = context.searched(request.project)
-
     roots = await context.read(lambda each: store.find_all(each, StackRecord, roots_with_groups(each)))
     own = context.visible("stack", (each for each in roots if project in ("", each.project)))
     check = context.service.has_rights
@@ -107,12 +108,13 @@ async def list_scaling_stacks(request: ListScalingStacks, context: Context) -> t
 
 @handles(FindStack)
 async def find_stack(request: FindStack, context: Context) -> StackSummary:
+    """Return the summary of a root, nested or deleted stack, without reading its template."""
     return (await _find(request, context)).summary
 
 
 @handles(ShowStack)
 async def show_stack(request: ShowStack, context: Context) -> StackDetails:
-    """A stack whose template can't be loaded is shown without parameters and outputs."""
+    """Return a stack with its parameters and outputs. One whose template can't be loaded is shown without them."""
     found = await _find(request, context)
     summary = found.summary
     if found.root is None:
@@ -120,7 +122,8 @@ async def show_stack(request: ShowStack, context: Context) -> StackDetails:
     try:
         if not summary.parent_id:
             observer = _observer(Tree(found.root, context.secrets), context)
-            if not request.resolve_outputs or not (await observer.scope_of(summary.id)).outputs:
+            needs_resources = request.resolve_outputs and (await observer.scope_of(summary.id)).outputs
+            if not needs_resources:
                 return await _details(request, observer, summary, with_secrets=True)
         async with _observing(found, context) as observer:
             return await _details(request, observer, summary, with_secrets=_may_change(context, summary))
@@ -135,6 +138,7 @@ async def show_stack(request: ShowStack, context: Context) -> StackDetails:
 async def _details(
     request: ShowStack, observer: Observer, summary: StackSummary, *, with_secrets: bool
 ) -> StackDetails:
+    """Return a stack's parameters and outputs. Without `with_secrets`, the outputs that may hold a secret are masked."""
     scope = await observer.scope_of(summary.id)
     names = [name for name in scope.outputs if request.resolve_outputs and request.output in ("", name)]
     values, errors = await observer.outputs(scope, summary.id, names)
@@ -161,24 +165,25 @@ async def _details(
 
 @handles(ShowStackDocuments)
 async def show_documents(request: ShowStackDocuments, context: Context) -> StackDocuments:
+    """Return a stack's template, environment and files, to a caller who may change it. Hidden parameters are masked."""
     found = await _find(request, context)
     refuse_restricted(context, "a stack's template, environment and files may hold secrets")
     if not _may_change(context, found.summary):
-        raise ServiceError(
-            ErrorKind.FORBIDDEN, "a stack's files may hold secrets, so reading them needs the role member"
-        )
+        message = "a stack's files may hold secrets, so reading them needs the role member"
+        raise ServiceError(ErrorKind.FORBIDDEN, message)
     async with _observing(found, context) as observer:
         scope = await observer.scope_of(found.summary.id)
     given = {name: MASK if name in scope.hidden else each for name, each in scope.given.items() if each is not None}
-    hidden = {
-        name for each in scope.library.nested.values() for name, one in each.template.parameters.items() if one.hidden
-    }
+    hidden: set[str] = set()
+    for nested in scope.library.nested.values():
+        hidden.update(name for name, parameter in nested.template.parameters.items() if parameter.hidden)
     environment = scope.environment.as_dict(scope.hidden | hidden) | {"parameters": given}
     return StackDocuments(scope.template.data, environment, scope.library.files)
 
 
 @handles(ListStackResources)
 async def list_resources(request: ListStackResources, context: Context) -> tuple[StackResource, ...]:
+    """Return a stack's resources down to `nested_depth`; on request with their present attributes."""
     found = await _find(request, context)
     if found.root is None:
         return ()
@@ -186,26 +191,38 @@ async def list_resources(request: ListStackResources, context: Context) -> tuple
         await observer.hide_deleted_kept()
         listed = await observer.compute(lambda: list(_resources(observer.tree, found.summary.id, request.nested_depth)))
         if not request.with_attributes:
-            return tuple(each for _, each in listed)
+            return tuple(resource for _, resource in listed)
         with_secrets = _may_change(context, found.summary)
         room = Room()
-        return tuple([await _detailed(observer, *each, (), with_secrets, room) for each in listed])
+        detailed = [await _detailed(observer, node, resource, (), with_secrets, room) for node, resource in listed]
+        return tuple(detailed)
 
 
 @handles(ShowStackResource)
 async def show_resource(request: ShowStackResource, context: Context) -> StackResource:
+    """Return one resource, found by name or path, with its metadata and present attributes. Raises NoSuchRecord."""
     found = await _find(request, context)
     async with _observing(found, context) as observer:
-        path = "/".join((*(each.name for each in observer.tree.lineage(found.summary.id)), request.resource_name))
-        listed = partial(_resources, observer.tree, found.summary.id, request.resource_name.count("/"))
-        named = await observer.compute(lambda: next((each for each in listed() if each[1].path == path), None))
+        around = [each.name for each in observer.tree.lineage(found.summary.id)]
+        path = "/".join([*around, request.resource_name])
+
+        def search() -> tuple[Node, StackResource] | None:
+            depth = request.resource_name.count("/")
+            for node, resource in _resources(observer.tree, found.summary.id, depth):
+                if resource.path == path:
+                    return node, resource
+            return None
+
+        named = await observer.compute(search)
         if named is None:
             raise finding.no_such_resource(request.resource_name)
-        return await _detailed(observer, *named, request.with_attributes, _may_change(context, found.summary), Room())
+        with_secrets = _may_change(context, found.summary)
+        return await _detailed(observer, *named, request.with_attributes, with_secrets, Room())
 
 
 @handles(ListStackEvents)
 async def list_events(request: ListStackEvents, context: Context) -> tuple[StackEventRecord, ...]:
+    """Return a stack's events after the marker, with those of its nested stacks down to `nested_depth`."""
     found = await _find(request, context)
     if request.limit < 0 or request.nested_depth < 0:
         raise RequestError("neither the limit nor the depth can be negative")
@@ -215,27 +232,31 @@ async def list_events(request: ListStackEvents, context: Context) -> tuple[Stack
         return found.summary.id in stacks and request.resource_name in ("", event.resource_name)
 
     def read(connection: Connection) -> tuple[StackEventRecord, ...]:
-        rows = events.read(
-            connection, (found.root or found.summary).id, request.marker, newest_first=request.newest_first
-        )
-        return tuple(islice(filter(is_wanted, rows), min(request.limit, events.EVENT_COUNT_MAX) or None))
+        root_id = found.root.id if found.root else found.summary.id
+        rows = events.read(connection, root_id, request.marker, newest_first=request.newest_first)
+        limit = min(request.limit, events.EVENT_COUNT_MAX) or None
+        return tuple(islice(filter(is_wanted, rows), limit))
 
     return await context.read(read)
 
 
 async def _find(request: Request[Any], context: Context) -> finding.Found:
-    name, project = request.resource.name, context.searched(request.resource.project)
+    """Find the stack that a request names, and check that the caller may make this request of it."""
+    name = request.resource.name
+    project = context.searched(request.resource.project)
     found = await context.tools.database.look_up(lambda connection: finding.find(connection, name, project))
     context.require("stack", found.summary.name, found.summary.project)
     return found
 
 
 def _observer(tree: Tree, context: Context) -> Observer:
+    """Return an observer of this tree that reads the cloud with the caller's rights."""
     return Observer(context.service.stacks.scopes, tree, CallersCloud(context, tree.stack.project).ask)
 
 
 @asynccontextmanager
 async def _observing(found: finding.Found, context: Context) -> AsyncIterator[Observer]:
+    """Read the rows of a stack's root, and yield their observer. Raises NoSuchRecord if the stack is deleted."""
     deleted = store.NoSuchRecord(f"stack {found.summary.name} is deleted")
     if found.root is None:
         raise deleted
@@ -246,32 +267,42 @@ async def _observing(found: finding.Found, context: Context) -> AsyncIterator[Ob
 
 
 def _may_change(context: Context, stack: StackSummary) -> bool:
+    """Tell whether the caller may update the stack, and so may see its secrets."""
     if context.caller.is_restricted:
         return False
     return context.may(context.caller, UpdateStack.action, Resource("stack", stack.name, stack.project))
 
 
 def _resources(tree: Tree, stack_id: str, depth: int) -> Iterator[tuple[Node, StackResource]]:
-    nodes, required_by = finding.current_nodes(tree, stack_id), defaultdict(list)
+    """Yield a stack's nodes by name, each with its answer without attributes, and then its nested ones down to `depth`."""
+    nodes = finding.current_nodes(tree, stack_id)
+    required_by = defaultdict(list)
     for node in paced(nodes):
         for name in node.state.requires:
             required_by[name].append(node.name)
     for node in paced(nodes):
         record = node.record
-        yield (
-            node,
-            StackResource(
-                *(node.name, tree.path(node), record.type, stack_id, tree.stack_name(stack_id), shown_id(node)),
-                *(record.action, record.status, record.reason, record.created_s, record.updated_s),
-                requires=tuple(node.state.requires),
-                required_by=tuple(required_by[node.name]),
-                parent_resource=tree.nodes[stack_id].name if stack_id in tree.nodes else "",
-                nested_id=node.id if node.is_nested else "",
-                nested_name=record.nested_name,
-                hook=record.hook,
-                is_kept=node.state.is_kept,
-            ),
+        resource = StackResource(
+            name=node.name,
+            path=tree.path(node),
+            type=record.type,
+            stack_id=stack_id,
+            stack_name=tree.stack_name(stack_id),
+            physical_id=shown_id(node),
+            action=record.action,
+            status=record.status,
+            reason=record.reason,
+            created_s=record.created_s,
+            updated_s=record.updated_s,
+            requires=tuple(node.state.requires),
+            required_by=tuple(required_by[node.name]),
+            parent_resource=tree.nodes[stack_id].name if stack_id in tree.nodes else "",
+            nested_id=node.id if node.is_nested else "",
+            nested_name=record.nested_name,
+            hook=record.hook,
+            is_kept=node.state.is_kept,
         )
+        yield node, resource
         if depth > 0:
             yield from _resources(tree, node.id, depth - 1)
 
@@ -279,18 +310,27 @@ def _resources(tree: Tree, stack_id: str, depth: int) -> Iterator[tuple[Node, St
 async def _detailed(
     observer: Observer, node: Node, listed: StackResource, further: Sequence[str], with_secrets: bool, room: Room
 ) -> StackResource:
+    """Return the `listed` resource with its metadata and present attributes, or with `LEFT_OUT` if they don't fit `room`.
+
+    `further` names attributes beyond those that its type lists.
+    """
     attributes = {}
     with suppress(TemplateError, ResourceFailed, store.NoSuchRecord):
         scope = await observer.scope_around(node)
         await observer.refresh(node)
         attributes = await observer.compute(partial(_attributes, scope, node, further, with_secrets))
     metadata = node.state.metadata if with_secrets else dict.fromkeys(node.state.metadata, MASK)
-    if not room.takes(await observer.compute(partial(size_of, [metadata, attributes]))):
+    size = await observer.compute(partial(size_of, [metadata, attributes]))
+    if not room.takes(size):
         return replace(listed, metadata=LEFT_OUT, attributes=LEFT_OUT)
     return replace(listed, metadata=metadata, attributes=attributes)
 
 
 def _attributes(scope: Bound, node: Node, further: Sequence[str], with_secrets: bool) -> dict[str, Any]:
+    """Return the attributes that a resource's type lists, and the `further` ones.
+
+    Secrets are masked unless `with_secrets`.
+    """
     schema = scope.resources[node.name].schema
     attributes = {}
     for name in filter(schema.has_attribute, paced((*schema.attributes, *further))):

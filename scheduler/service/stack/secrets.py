@@ -50,10 +50,15 @@ async def _resources(context: Context, kind: str, project: str, resource_id: str
 
 def _unsealed(sealed: _Sealed) -> _Opened:
     """Open the data, and leave out the resources whose creation has saved none yet."""
-    return [(record, saved) for record, open_data in sealed if (saved := open_data())]
+    opened = [(record, open_data()) for record, open_data in sealed]
+    return [(record, saved) for record, saved in opened if saved]
 
 
 async def _secret(context: Context, request: ShowStackSecret | ReadStackSecret) -> tuple[StackResourceRecord, Values]:
+    """Return the row and the data of the secret that the request names.
+
+    Raises ServiceError, NOT_FOUND, also for one that has expired or is part of a certificate.
+    """
     found = await _resources(context, _SECRET, request.project, request.name) if request.name else []
     for record, saved in found:
         has_expired = 0 < saved["expires_s"] <= context.tools.now_s()
@@ -64,12 +69,14 @@ async def _secret(context: Context, request: ShowStackSecret | ReadStackSecret) 
 
 @handles(ShowStackSecret)
 async def show_stack_secret(request: ShowStackSecret, context: Context) -> StackSecret:
+    """Return a secret's name, times and labels, without its content."""
     record, saved = await _secret(context, request)
     return StackSecret(record.id, saved["name"], record.created_s, saved["expires_s"], saved["labels"])
 
 
 @handles(ReadStackSecret)
 async def read_stack_secret(request: ReadStackSecret, context: Context) -> bytes:
+    """Return a secret's content. It is refused for a private key, and to a restricted application credential."""
     refuse_restricted(context, "this is a stack's secret")
     _, saved = await _secret(context, request)
     content = base64.b64decode(saved["content"])

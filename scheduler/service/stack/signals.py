@@ -20,6 +20,8 @@ from scheduler.transactions.operations import TransactionContext, WrongStateForT
 
 @handles(SignalStackResource)
 async def signal_resource(request: SignalStackResource, context: Context) -> None:
+    """Deliver a user's signal to a stack's resource, or clear its hook if the body has `unset_hook`."""
+
     def signal(transaction: TransactionContext) -> None:
         root, stack_id = locked(transaction.connection, request.name, request.project)
         target = resource_id(transaction.connection, stack_id, request.resource_name)
@@ -36,6 +38,7 @@ async def signal_resource(request: SignalStackResource, context: Context) -> Non
 
 @handles(SignalWithSecret)
 async def signal_with_secret(request: SignalWithSecret, context: Context) -> None:
+    """Deliver a signal that has come to a resource's signal URL. The URL's secret stands in for a user's rights."""
     signals.check_secret(context.secrets, request.resource_id, request.secret)
     await context.request(lambda transaction: signals.deliver_to(transaction, None, request.resource_id, request.body))
     context.service.stacks.wake()
@@ -43,25 +46,33 @@ async def signal_with_secret(request: SignalWithSecret, context: Context) -> Non
 
 @handles(MarkStackResource)
 async def mark_resource(request: MarkStackResource, context: Context) -> None:
+    """Mark a resource as unhealthy, so that the next update replaces it, or take that mark away."""
     await context.request(lambda transaction: _mark(request, context, transaction))
     context.service.stacks.wake()
 
 
 def _mark(request: MarkStackResource, context: Context, transaction: TransactionContext) -> None:
-    connection, is_unhealthy = transaction.connection, request.is_unhealthy
+    """Store a resource's health mark with an event, and raise the stack's version. Its physical id may name it too."""
+    connection = transaction.connection
+    is_unhealthy = request.is_unhealthy
     root, stack_id = locked(connection, request.name, request.project)
     tree = Tree.read(connection, context.secrets, root)
     nodes = current_nodes(tree, stack_id)
-    known = {each.state.physical_id or each.name: each for each in nodes} | {each.name: each for each in nodes}
-    node = known.get(request.resource_name) or tree.nodes[resource_id(connection, stack_id, request.resource_name)]
+    known = {each.state.physical_id or each.name: each for each in nodes}
+    known |= {each.name: each for each in nodes}
+    node = known.get(request.resource_name)
+    if node is None:
+        node = tree.nodes[resource_id(connection, stack_id, request.resource_name)]
     require_idle(root)
     if root.author.is_admin:
         context.require_operator("mark a resource of a stack that an administrator has last changed")
     if node.state.phase != "created":
         raise WrongStateForThis(f"resource {node.name} is not complete, and the next update creates it anyway")
-    if not is_unhealthy and not node.state.fault and (node.record.action, node.record.status) != (CHECK, FAILED):
+    was_unhealthy = node.state.fault or (node.record.action, node.record.status) == (CHECK, FAILED)
+    if not is_unhealthy and not was_unhealthy:
         return
-    status, reason = FAILED if is_unhealthy else COMPLETE, plain(request.reason) or f"Marked by {transaction.user}"
+    status = FAILED if is_unhealthy else COMPLETE
+    reason = plain(request.reason) or f"Marked by {transaction.user}"
     fault = "it was marked unhealthy" if is_unhealthy else ""
     change_state(connection, context.secrets, node.id, fault=fault, is_marked=is_unhealthy, drifted=[])
     store.change(connection, StackResourceRecord, node.id, action=CHECK, status=status, reason=reason)

@@ -32,7 +32,7 @@ from scheduler.stacks.types.lookups import KINDS, resolve
 
 R = TypeVar("R", bound=Request[Any])
 LOOKUP_COUNT_MAX: Final = 20_000
-"""Each takes a request to the cloud."""
+"""How many existing resources a stack can name. Each takes a request to the cloud."""
 
 
 @dataclass(frozen=True)
@@ -43,6 +43,7 @@ class CallersCloud:
     project: str
 
     async def ask(self, request: Request[A]) -> A:
+        """Send a request to the cloud with the caller's rights in the stack's project, and return its answer."""
         return await self.context.service.ask(replace(self.context.caller, project=self.project), request)
 
 
@@ -78,7 +79,10 @@ def limit_concurrency(handler: Callable[[R, Context], Awaitable[A]]) -> Callable
 async def for_creation(
     context: Context, source: StackSource, identity: Identity, stored: Collection[str] = ()
 ) -> Wanted:
-    """Raises TemplateError. `stored` names the files that an update keeps, which must keep their values."""
+    """Validate and bind a source, and return it with the names to look up in the cloud. Raises TemplateError.
+
+    `stored` names the files that an update keeps, which must keep their values.
+    """
     computing = context.service.stacks.scopes.computing
     arguments = source, identity, stored
     project = str(identity.project_id)
@@ -99,6 +103,7 @@ def _refuse_new_types(scope: Bound) -> None:
 
 
 def _checked(source: StackSource, identity: Identity, stored: Collection[str] = ()) -> Wanted:
+    """Do the pure part of `for_creation`, which may run in a worker process. Names that the stack creates need no lookup."""
     source, warnings = with_quotes(source, resource_types(), stored)
     scope, lookups = checked(source, resource_types(), identity)
     own = set(_given_names(scope))
@@ -112,8 +117,13 @@ def _checked(source: StackSource, identity: Identity, stored: Collection[str] = 
 async def for_update(
     context: Context, stack: StackRecord, source: StackSource, *, patch: bool, cleared: Collection[str]
 ) -> Wanted:
-    """Raises TemplateError."""
-    scopes, tree, old = context.service.stacks.scopes, Tree(stack, context.secrets), None
+    """Validate and bind the source of an update, and check it against the stack's present one. Raises TemplateError.
+
+    With `patch`, it is laid over the present source, without the `cleared` parameters.
+    """
+    scopes = context.service.stacks.scopes
+    tree = Tree(stack, context.secrets)
+    old = None
     try:
         old = await scopes.root(tree, stack.source_id)
     except TemplateError:
@@ -130,15 +140,17 @@ async def for_update(
     wanted = await for_creation(context, source, tree.identity(stack.id), kept)
     if old:
         wanted.scope.check_immutable(old.parameters)
-        respelt = await scopes.computing.compute(
-            partial(respellings, old.parameters, wanted.scope.parameters), stack.project
-        )
+        compare = partial(respellings, old.parameters, wanted.scope.parameters)
+        respelt = await scopes.computing.compute(compare, stack.project)
         wanted = replace(wanted, warnings=(*respelt, *wanted.warnings))
     return replace(wanted, old=old)
 
 
 async def check_lookups(cloud: CallersCloud, wanted: Wanted) -> None:
-    """Raise a TemplateError that has all the names that the cloud lacks."""
+    """Look up the images, networks and other names that the source uses.
+
+    Raise one TemplateError for all that are missing.
+    """
     if missing := await missing_names(cloud, wanted):
         raise joined_error(missing)
 
@@ -151,7 +163,10 @@ def joined_error(errors: Sequence[TemplateError], more: Sequence[str] = ()) -> T
 
 
 async def missing_names(cloud: CallersCloud, wanted: Wanted) -> list[TemplateError]:
-    """Find the first names that the cloud lacks. One that the stack already uses may be gone, as an old image."""
+    """Return an error for each name in the source that the cloud lacks, up to `PROBLEMS_MAX`.
+
+    A name that the stack already uses is no error: it may be gone by now, as an old image.
+    """
     missing = {}
     async for lookup in in_turns(wanted.lookups):
         key = lookup.constraint, lookup.value
@@ -163,16 +178,21 @@ async def missing_names(cloud: CallersCloud, wanted: Wanted) -> list[TemplateErr
             if error.kind in (ErrorKind.BUSY, ErrorKind.UNAVAILABLE):
                 raise
             missing[key] = partial(lookup.error, str(error))
-    if missing and (old := wanted.old):
+    if missing and wanted.old:
         with suppress(TemplateError):
             computing = cloud.context.service.stacks.scopes.computing
-            async for each in in_turns(await computing.compute(partial(validate, old), cloud.project)):
+            old_lookups = await computing.compute(partial(validate, wanted.old), cloud.project)
+            async for each in in_turns(old_lookups):
                 missing.pop((each.constraint, each.value), None)
-    return [error() for error in list(reversed(missing.values()))[:PROBLEMS_MAX]]
+    first = list(reversed(missing.values()))[:PROBLEMS_MAX]
+    return [make_error() for make_error in first]
 
 
 def _given_names(scope: Bound) -> Iterator[str]:
-    """The names of what the stack creates. A property may use one instead of `get_resource`."""
+    """Yield the `name` properties of what the stack creates, at any depth.
+
+    A property may use one instead of `get_resource`.
+    """
     for name, draft in paced(scope.drafts.items()):
         given = draft.values.properties.get("name")
         if not isinstance(given, dict | list):
@@ -182,13 +202,17 @@ def _given_names(scope: Bound) -> Iterator[str]:
 
 
 def _patched(stored: StackSource, environment: Values, given: StackSource, cleared: Collection[str]) -> StackSource:
-    """The old environments and parameters become one environment, which all that is given overrides."""
+    """Return the source of a patch: the `stored` one, with all that is `given` laid over it.
+
+    The old environments and parameters become one environment, without the parameters that are cleared or no longer
+    declared.
+    """
     main = given if given.template else stored
     template = Document(main.name, main.template).data
     pace(size_of(environment).chars)
     declared = template.get("parameters") if isinstance(template, dict) else None
     kept = declared.keys() - set(cleared) if isinstance(declared, dict) else set()
-    values = environment["parameters"]
-    merged = json.dumps({**environment, "parameters": {name: each for name, each in values.items() if name in kept}})
+    parameters = {name: each for name, each in environment["parameters"].items() if name in kept}
+    merged = json.dumps({**environment, "parameters": parameters})
     files = {name: text for name, text in stored.files.items() if name not in stored.environments} | given.files
     return StackSource(main.template, main.name, files, (merged, *given.environments), given.parameters)

@@ -40,12 +40,15 @@ class Decision:
 
 
 def decide(kind: ResourceType, existing: Existing, wanted: Values) -> Decision:
-    """Raises BadProperty for a change that can't be made."""
+    """Compare an existing resource with the wanted properties, and say whether to keep, update or replace it.
+
+    Raises BadProperty for a change that can't be made.
+    """
     if existing.type != kind.name:
         return Decision("replace", reason=f"its type was {existing.type}")
-    old, known = existing.properties, kind.properties or {}
+    known = kind.properties or {}
     # A later release may have added a property. Its default is no change.
-    old = {name: each.default for name, each in known.items()} | dict(old)
+    old = {name: each.default for name, each in known.items()} | dict(existing.properties)
     changed = {name for name in old.keys() | wanted.keys() if old.get(name) != wanted.get(name)}
     if existing.fault:
         return Decision("replace", changed, reason=existing.fault)
@@ -54,4 +57,6 @@ def decide(kind: ResourceType, existing: Existing, wanted: Values) -> Decision:
             raise BadProperty(f"{name} can't be changed; restore its value, or give the resource another name", name)
     changed |= existing.stale
     replacing = kind.replacing(old, wanted, changed)
-    return Decision("replace" if replacing else "update" if changed else "keep", changed, replacing)
+    if replacing:
+        return Decision("replace", changed, replacing)
+    return Decision("update" if changed else "keep", changed, replacing)

@@ -18,22 +18,32 @@ from scheduler.stacks.state import Node
 def choose(
     kind: ResourceType, creations: Sequence[Node], wanted: Values, external_id: str = "", *, undone: int | None = None
 ) -> tuple[Node, Decision] | None:
-    """None if nothing was created yet. Raises BadProperty.
+    """Return the creation that is nearest to the wanted properties, and what to do with it. None if none has begun.
 
     A node in the phase `creating` that is not to be replaced has its creation finished. A rollback gives the number of
-    the operation that is `undone`, whose creations come last.
+    the operation that is `undone`, whose creations come last. Raises BadProperty for a change that can't be made.
     """
-    options, refusal = [], None
-    for node in (each for each in creations if each.state.phase != "new"):
+    options = []
+    refusal = None
+    for node in creations:
+        if node.state.phase == "new":
+            continue
         try:
             options.append((node, _decide(kind, node, wanted, external_id)))
         except BadProperty as error:
-            refusal = error if node.record.is_current else refusal
+            if node.record.is_current:
+                refusal = error
 
     def rank(option: tuple[Node, Decision]) -> tuple[bool, ...]:
-        node, action = option[0], option[1].action
-        is_unfinished, is_undone = node.state.phase != "created", node.state.created_by == undone
-        return action == "replace", is_undone, is_unfinished, action != "keep", not node.record.is_current
+        """Return the drawbacks of an option, the worst first."""
+        node, decision = option
+        return (
+            decision.action == "replace",
+            node.state.created_by == undone,
+            node.state.phase != "created",
+            decision.action != "keep",
+            not node.record.is_current,
+        )
 
     if refusal and all(decision.action == "replace" for _, decision in options):
         raise refusal
@@ -41,6 +51,7 @@ def choose(
 
 
 def _decide(kind: ResourceType, node: Node, wanted: Values, external_id: str) -> Decision:
+    """Say whether one creation can be kept or updated, or must be replaced. It may be external or unfinished."""
     state = node.state
     if external_id and not state.external_id and state.phase == "created":
         raise BadProperty("the stack has created this resource, so it takes no external_id; retain and remove it first")

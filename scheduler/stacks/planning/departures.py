@@ -45,7 +45,10 @@ async def departure_of(
     data_of: Callable[[Node], Awaitable[str]],
     is_undone: Callable[[Node], bool] = lambda _: False,
 ) -> Departure:
-    """Sort the resources of a member that leaves. `data_of` gives a resource's `data_at_risk`. Raises ServiceError."""
+    """Decide which resources of a leaving member are kept, and whose data may be destroyed. Raises ServiceError.
+
+    `data_of` gives a resource's `data_at_risk`. `is_undone` tells whether the work that is being undone has created it.
+    """
     nodes = list(tree.deleted_with(member))
     if not tree.nodes[member.record.stack_id].state.keeps_data:
         return Departure(doomed={each.id for each in nodes})
@@ -66,7 +69,7 @@ async def departure_of(
 
 
 def is_told_to_delete(tree: Tree, member: Node, node: Node) -> bool:
-    """Whether the template says to delete a member's resource: on itself, on its group, or between the two."""
+    """Tell whether the template says to delete a member's resource: on itself, on its group, or between the two."""
     if node.type.refusal_to_destroy(node.properties):
         return False
     lineage = tree.lineage(node.id)
@@ -76,18 +79,23 @@ def is_told_to_delete(tree: Tree, member: Node, node: Node) -> bool:
 
 
 def risks_data(scope: Scope[ResourceType], name: str) -> bool:
-    """Whether a template's group has members with data, of which the template does not say what becomes of it."""
+    """Tell whether a template's group has members with data, of which the template does not say what becomes of it."""
     definition = scope.resources[name]
     is_given_up = definition.has_deletion_policy and definition.deletion_policy != "Retain"
     return not is_given_up and _has_data_inside(scope, name)
 
 
 def _has_data_inside(scope: Scope[ResourceType], name: str) -> bool:
+    """Tell whether a group or nested template contains a resource that can hold data and has no deletion policy."""
     sample = scope.sample(name)
-    return sample is not None and any(_is_unprotected(sample[0], each) for each in paced(sample[0].resources))
+    if sample is None:
+        return False
+    inner = sample[0]
+    return any(_is_unprotected(inner, each) for each in paced(inner.resources))
 
 
 def _is_unprotected(scope: Scope[ResourceType], name: str) -> bool:
+    """Tell whether a template's own resource has no deletion policy, although it or something inside it can hold data."""
     definition = scope.resources[name]
     if definition.has_deletion_policy or definition.external_id:
         return False
@@ -100,7 +108,7 @@ def _is_unprotected(scope: Scope[ResourceType], name: str) -> bool:
 
 
 def is_on(user: Node, other: Node) -> bool:
-    """Whether `other` is a network or subnet that can't be deleted while `user` exists."""
+    """Tell whether `other` is a network or subnet that can't be deleted while `user` exists."""
     if isinstance(other.type, Net):
         return user.state.properties.get("network") == other.id
     if other.record.kind == Subnet.name:
@@ -109,6 +117,6 @@ def is_on(user: Node, other: Node) -> bool:
 
 
 def kept_name(tree: Tree, node: Node) -> str:
-    """The name that a kept resource gets in the root stack. Spares reuse their names, so it has a part of the id."""
+    """Return the name that a kept resource gets in the root stack. Spares reuse their names, so it has a part of the id."""
     words = tree.path(node).replace("/", ".")
     return f"{words[-200:]}-{node.id[-8:]}"

@@ -16,7 +16,7 @@ from scheduler.stacks.planning.changes import Decision
 
 CHARS_MAX: Final = 100
 PARTS_MAX: Final = 10
-"""The changes that are shown of one property."""
+"""How many changes of one property are shown."""
 PROPERTIES_MAX: Final = 100
 _CONTEXT_CHARS: Final = 20
 _BLOCK: Final = 4096
@@ -24,39 +24,52 @@ _BLOCK: Final = 4096
 
 
 def describe(old: Values, new: Values, decision: Decision, secret: Container[str]) -> tuple[PropertyChange, ...]:
+    """Return a plan's lines for the changed properties: old and new text of each part that differs. Secrets are masked."""
     changes = []
     names = sorted(decision.changed)
     for name in names[:PROPERTIES_MAX]:
-        before, after = old.get(name), new.get(name)
         shown = name[:CHARS_MAX]
-        if name in secret:
-            parts = [(shown, MASK, MASK)]
-        else:
-            found = _parts(shown, before, after)
-            parts = [(path, *_texts(*pair)) for path, *pair in islice(found, PARTS_MAX)]
-            if more := sum(1 for _ in found):
-                parts[-1] = (f"{shown}, {more + 1} more changes", "...", "...")
-        parts = parts or [(shown, "(another value in the cloud)", _texts(None, after)[1])]
-        changes += [PropertyChange(*each, name in decision.replacing) for each in parts]
+        lines = [(shown, MASK, MASK)] if name in secret else _lines(shown, old.get(name), new.get(name))
+        changes += [PropertyChange(*each, name in decision.replacing) for each in lines]
     if len(names) > PROPERTIES_MAX:
         changes.append(PropertyChange(f"{len(names) - PROPERTIES_MAX} more properties", "...", "...", False))
     return tuple(changes)
 
 
+def _lines(name: str, before: object, after: object) -> list[tuple[str, str, str]]:
+    """Return the path, old text and new text of a property's first changes. Equal values mean that it has drifted."""
+    found = _parts(name, before, after)
+    lines = [(path, *_texts(old, new)) for path, old, new in islice(found, PARTS_MAX)]
+    if not lines:
+        _, wanted = _texts(None, after)
+        return [(name, "(another value in the cloud)", wanted)]
+    more_count = sum(1 for _ in found)
+    if more_count:
+        lines[-1] = (f"{name}, {more_count + 1} more changes", "...", "...")
+    return lines
+
+
 def surely_differs(old: object, new: object, new_resources: Container[str]) -> bool:
-    """Whether it differs whatever the unknown values turn out to be."""
-    values = (after for _, _, after in _parts("", old, new))
-    return any(
-        not isinstance(each, Unknown) or (each.is_reference and each.resource in new_resources) for each in values
-    )
+    """Tell whether `new` differs from `old`, whatever its unknown values turn out to be.
+
+    A reference to one of the `new_resources` is unknown, but surely new.
+    """
+    for _, _, value in _parts("", old, new):
+        if not isinstance(value, Unknown):
+            return True
+        if value.is_reference and value.resource in new_resources:
+            return True
+    return False
 
 
 def shown_properties(properties: Values, secret: Container[str]) -> Values:
+    """Return the properties as a preview shows them: secrets are masked, and unknown values are None."""
     masked = {name: MASK if name in secret and each is not None else each for name, each in properties.items()}
     return dict(_without_unknowns(masked))
 
 
 def _without_unknowns(value: Any) -> Any:
+    """Return a copy of a JSON value with None in place of each `Unknown`."""
     pace()
     if isinstance(value, dict):
         return {key: _without_unknowns(each) for key, each in value.items()}
@@ -66,7 +79,7 @@ def _without_unknowns(value: Any) -> Any:
 
 
 def _parts(path: str, old: Any, new: Any) -> Iterator[tuple[str, Any, Any]]:
-    """The smallest parts that differ."""
+    """Yield the smallest parts in which two values differ, each as its path, old value and new value."""
     pace()
     if old == new:
         return
@@ -76,13 +89,15 @@ def _parts(path: str, old: Any, new: Any) -> Iterator[tuple[str, Any, Any]]:
     elif isinstance(old, list) and isinstance(new, list):
         # Without their common end, an inserted item does not shift all others.
         same = _common_length(old[::-1], new[::-1])
-        for index, pair in enumerate(zip_longest(old[: len(old) - same], new[: len(new) - same])):
+        pairs = zip_longest(old[: len(old) - same], new[: len(new) - same])
+        for index, pair in enumerate(pairs):
             yield from _parts(f"{path}[{index}]", *pair)
     else:
         yield path, old, new
 
 
 def _common_length(first: Sequence[object], second: Sequence[object]) -> int:
+    """Return the length of the common prefix of two sequences."""
     length = 0
     while length < len(first) and first[length : length + _BLOCK] == second[length : length + _BLOCK]:
         pace()
@@ -92,15 +107,25 @@ def _common_length(first: Sequence[object], second: Sequence[object]) -> int:
 
 
 def _texts(old: object, new: object) -> tuple[str, str]:
-    """Long values are cut around their first difference."""
-    texts = _text(old), _text(new)
-    start = max(0, _common_length(*texts) - _CONTEXT_CHARS) if max(map(len, texts)) > CHARS_MAX else 0
+    """Return the old and the new value as short texts. Long ones are cut around their first difference."""
+    old_text = _text(old)
+    new_text = _text(new)
+    start = 0
+    if max(len(old_text), len(new_text)) > CHARS_MAX:
+        start = max(0, _common_length(old_text, new_text) - _CONTEXT_CHARS)
+    return _excerpt(old_text, start), _excerpt(new_text, start)
+
+
+def _excerpt(text: str, start: int) -> str:
+    """Return `CHARS_MAX` characters from `start` on, with dots where the text is cut."""
     end = start + CHARS_MAX
-    first, second = (f"{'...' * bool(start)}{each[start:end]}{'...' * (len(each) > end)}" for each in texts)
-    return first, second
+    head = "..." if start else ""
+    tail = "..." if len(text) > end else ""
+    return head + text[start:end] + tail
 
 
 def _text(value: object) -> str:
+    """Return a value as one line like JSON, with words for what is absent or not known yet."""
     pace(len(value) if isinstance(value, str) else 0)
     match value:
         case None:

@@ -27,7 +27,7 @@ from scheduler.stacks.types.lookups import UUID, resolve
 T = TypeVar("T")
 PROBLEMS_MAX: Final = 50
 SPARE_CHECKS_MAX: Final = 10
-"""The groups whose spares are checked. Each takes a trial of the whole plan."""
+"""How many groups have their spares checked. Each takes a trial of the whole plan."""
 _TRANSIENT: Final = (ErrorKind.BUSY, ErrorKind.UNAVAILABLE)
 
 
@@ -40,6 +40,7 @@ class _Checked:
     properties: Values
 
     def locate(self, error: BadProperty) -> TemplateError:
+        """Return the error with its file and line in the template."""
         return self.scope.locate(self.name, error, self.properties)
 
 
@@ -50,7 +51,8 @@ class CloudPreview:
     """
 
     def __init__(self, cloud: Cloud, now_s: Callable[[], float]) -> None:
-        self.project, self._cloud = cloud.project, cloud
+        self.project = cloud.project
+        self._cloud = cloud
         self._now_s = now_s
         self.predecessor_id = ""
         self.key = ""
@@ -70,6 +72,10 @@ class CloudPreview:
         self._problems: dict[str, None] = {}
 
     async def ask(self, request: Request[T]) -> T:
+        """Return the cloud's answer to a request that only reads.
+
+        Equal requests get the same answer or error from a cache.
+        """
         assert request.is_read, f"a plan must not send {type(request).__name__}"
         key = _key(request)
         if key not in self._answers:
@@ -86,13 +92,16 @@ class CloudPreview:
         return self._now_s()
 
     def planned(self, reference: object) -> tuple[Schema, Values] | None:
-        return (
-            self.creations.get(reference.resource)
-            if isinstance(reference, Unknown) and reference.is_reference
-            else None
-        )
+        """Return the type and properties of the resource to be created, if `reference` is its `Unknown`; otherwise None."""
+        if isinstance(reference, Unknown) and reference.is_reference:
+            return self.creations.get(reference.resource)
+        return None
 
     async def key_of(self, constraint: str, value: object, *, of_attribute: bool = False) -> str:
+        """Return the key of what a property refers to: its id, or its stand-in if it is planned. Empty if that is not known.
+
+        With `of_attribute`, an unknown attribute stands for its resource.
+        """
         if isinstance(value, Unknown):
             return self._keys.get(value.resource, "") if value.is_reference or of_attribute else ""
         if not value or not isinstance(value, str) or self._may_be_planned(constraint, value):
@@ -101,12 +110,21 @@ class CloudPreview:
         return found if isinstance(found, str) else ""
 
     async def require(self, constraint: str, name: str, *path: str | int) -> None:
+        """Note a problem at the property `path` if the cloud lacks `name`.
+
+        `problems` drops it if the plan creates that name.
+        """
         if constraint not in CONSTRAINT_OF.values():
             return
-        if isinstance(found := await self._look_up(constraint, name), ServiceError):
+        found = await self._look_up(constraint, name)
+        if isinstance(found, ServiceError):
             self._missing.setdefault(self._path, []).append((constraint, name, BadProperty(str(found), *path)))
 
     async def without_own_names(self, schema: Schema, properties: Values, old: Resource | None) -> Values:
+        """Return the properties with `Unknown` in place of the names that the plan may create, and `require` those names.
+
+        Properties that are the same in `old` stay as they are.
+        """
         changed = {key: each for key, each in properties.items() if not old or old.properties.get(key) != each}
         unknowns: dict[Path, Unknown] = {}
         async for constraint, name, at in in_turns(names_in(schema, changed)):
@@ -121,6 +139,10 @@ class CloudPreview:
         return with_values(properties, unknowns)
 
     async def _look_up(self, constraint: str, name: str) -> str | ServiceError:
+        """Return the id of what has this name in the cloud, or the error that says why there is none.
+
+        Transient errors are raised.
+        """
         if (constraint, name) not in self._found:
             try:
                 self._found[constraint, name] = await resolve(self, constraint, name)
@@ -147,21 +169,26 @@ class CloudPreview:
         is_certain: bool = True,
         has_begun: bool = False,
     ) -> None:
-        """Note what a creation takes, or an update of `old`. Raises ServiceError if the cloud can't tell now.
+        """Check one resource's creation, or the update of `old`, and note its demand, its wiring and its problems.
 
-        A creation that `has_begun` has its room, and perhaps its addresses.
+        A creation that `has_begun` has its room, and perhaps its addresses. Raises ServiceError if the cloud can't tell now.
         """
-        if (kind := scope.resources[name].type) is None:
+        kind = scope.resources[name].type
+        if kind is None:
             return
-        self._path = path = scope.path + name
-        self.key = self._keys[path] = old.id if old else PLANNED + path
-        self._checked[path] = checked = _Checked(scope, name, properties)
+        path = scope.path + name
+        self._path = path
+        self.key = old.id if old else PLANNED + path
+        self._keys[path] = self.key
+        checked = _Checked(scope, name, properties)
+        self._checked[path] = checked
         try:
             if not has_begun:
                 self.demands[path] = await kind.demand(self, properties, old)
         except (BadProperty, ServiceError, SchedulerError) as error:
             _raise_if_transient(error)
-            self.add_problem(checked.locate(error if isinstance(error, BadProperty) else BadProperty(str(error))))
+            problem = error if isinstance(error, BadProperty) else BadProperty(str(error))
+            self.add_problem(checked.locate(problem))
         is_sound = is_certain and path in self.demands
         if not is_sound:
             self._missing.pop(path, None)
@@ -175,30 +202,40 @@ class CloudPreview:
         given = properties.get("name")
         is_renamed = not (old and old.properties.get("name") == given)
         if given and is_renamed and kind.name in CONSTRAINT_OF:
-            key = CONSTRAINT_OF[kind.name], given if isinstance(given, str) else None
-            self._names.setdefault(key, []).append(path)
+            known_name = given if isinstance(given, str) else None
+            self._names.setdefault((CONSTRAINT_OF[kind.name], known_name), []).append(path)
 
     def add_problem(self, error: TemplateError | str) -> None:
-        """The members of a group share their mistakes, and each is named once."""
+        """Note a reason why the plan can't be applied.
+
+        Equal ones count once, since a group's members share their mistakes.
+        """
         self._problems[str(error)] = None
 
     async def problems(self) -> tuple[str, ...]:
-        """Make the checks of the whole plan, and return all that was found."""
-        async for path, missing in in_turns(self._missing.items() if self.wiring.is_complete else ()):
-            for constraint, name, error in missing:
-                if not self._may_be_planned(constraint, name, path):
-                    self.add_problem(self._checked[path].locate(error))
+        """Make the checks of the whole plan, and return the first `PROBLEMS_MAX` of all problems that were found."""
+        if self.wiring.is_complete:
+            async for path, missing in in_turns(self._missing.items()):
+                for constraint, name, error in missing:
+                    if not self._may_be_planned(constraint, name, path):
+                        self.add_problem(self._checked[path].locate(error))
         all_spares = {path for paths in self.spares.values() for path in paths}
         found = await self._check_together(all_spares)
-        # Groups may roll one after the other, so each one's spares are tried without the others'.
-        for group, own in list(self.spares.items())[:SPARE_CHECKS_MAX] if not found else ():
-            for text in await self._check_together(all_spares - own):
-                found.append(f"{text} (with the spares that the rolling update of {group} needs for min_in_service)")
-        found = list(dict.fromkeys([*self._problems, *found]))
-        more = [f"and {len(found) - PROBLEMS_MAX} more"] if len(found) > PROBLEMS_MAX else []
-        return (*found[:PROBLEMS_MAX], *more)
+        if not found:
+            # Groups may roll one after the other, so each one's spares are tried without the others'.
+            for group, own in list(self.spares.items())[:SPARE_CHECKS_MAX]:
+                for text in await self._check_together(all_spares - own):
+                    found.append(
+                        f"{text} (with the spares that the rolling update of {group} needs for min_in_service)"
+                    )
+        distinct = list(dict.fromkeys([*self._problems, *found]))
+        shown = distinct[:PROBLEMS_MAX]
+        if len(distinct) > PROBLEMS_MAX:
+            shown.append(f"and {len(distinct) - PROBLEMS_MAX} more")
+        return tuple(shown)
 
     async def _check_together(self, left_out: Collection[str]) -> list[str]:
+        """Return the problems with quotas, room and networks that all changes have together, except those `left_out`."""
         demands = {path: each for path, each in self.demands.items() if path not in left_out}
         found = [f"{path}: {text}" for path, text in await shortages(self._cloud, demands)]
         wiring = self.wiring.without(left_out)
@@ -210,7 +247,7 @@ class CloudPreview:
         return found + shown + list(texts)[PROBLEMS_MAX:]
 
     async def _without_secrets(self, text: str) -> str:
-        """A finding can quote the block or the name of another resource."""
+        """Mask the secret address blocks and gateways of all planned resources in a finding, which can quote any of them."""
         async for path, drafts in in_turns(self.wiring.drafts.items()):
             if drafts:
                 each = self._checked[path]
@@ -220,11 +257,13 @@ class CloudPreview:
 
 
 def _raise_if_transient(error: Exception) -> None:
+    """Raise the error if it says that the cloud is busy or unavailable."""
     if isinstance(error, ServiceError) and error.kind in _TRANSIENT:
         raise error
 
 
 def _key(request: Request[Any]) -> object:
+    """Return a hashable key for caching the answer to this request."""
     try:
         hash(request)
     except TypeError:

@@ -10,7 +10,7 @@ from scheduler.networks.trial.drafts import Draft, InterfaceDraft, LinkDraft, Po
 
 @dataclass
 class PlannedWiring:
-    """`drafts` is by the paths of resources. The other fields are those of `Wiring`."""
+    """What a plan changes in networks. `drafts` is by the paths of resources. The other fields are those of `Wiring`."""
 
     drafts: dict[str, list[Draft]] = field(default_factory=dict)
     freed: set[str] = field(default_factory=set)
@@ -18,13 +18,15 @@ class PlannedWiring:
     is_complete: bool = True
 
     def add(self, path: str, drafts: Iterable[Draft], *, is_certain: bool) -> None:
+        """Set the drafts of the resource at `path`, and label them with it. Without `is_certain` they are all uncertain."""
         self.drafts[path] = [replace(each, label=path, is_certain=each.is_certain and is_certain) for each in drafts]
 
     def mark_uncertain(self, path: str) -> None:
-        """Let a resource's drafts take nothing from the others."""
+        """Mark a resource's drafts as uncertain, so that they take nothing from the others, such as addresses."""
         self.add(path, self.drafts.get(path, ()), is_certain=False)
 
     def without(self, paths: Collection[str]) -> Wiring:
+        """Return the `Wiring` for a trial of all drafts, except those of the resources at these paths."""
         drafts = [each for path, own in self.drafts.items() if path not in paths for each in own]
         return Wiring(
             tuple(each for each in drafts if isinstance(each, SubnetDraft)),
