@@ -214,7 +214,7 @@ class Tree:
         return [each for each in self.kept() if each.state.physical_id in ids]
 
     def deleted_with(self, node: Node) -> Iterator[Node]:
-        """Yield what removing this node from its stack would delete: itself and all inside it, unless retained or external."""
+        """Yield what removing this node would delete: itself and all inside it, unless retained or external."""
         if node.is_own:
             yield node
             for child in self.children(node.id):

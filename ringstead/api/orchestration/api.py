@@ -51,18 +51,17 @@ _ERROR_TYPES: Final = {
 }
 """Clients go by these names. They try again after `ActionInProgress`."""
 
-root, routes = Routes(), Routes()
+root = Routes()
+routes = Routes()
 
 
 def heat_body(error: ApiError) -> Json:
-    """The error as Heat writes it."""
+    """Return the body of an error's answer, as Heat writes it."""
     status = HTTPStatus(error.status)
-    cause = {
-        "type": error.code or "HTTP" + phrase_of(status).replace(" ", ""),
-        "message": str(error),
-        "traceback": None,
-    }
-    return {"code": error.status, "title": phrase_of(status), "explanation": status.description, "error": cause}
+    title = phrase_of(status)
+    kind = error.code or "HTTP" + title.replace(" ", "")
+    cause = {"type": kind, "message": str(error), "traceback": None}
+    return {"code": error.status, "title": title, "explanation": status.description, "error": cause}
 
 
 @root.get("/v1", Rule.PUBLIC)
@@ -79,16 +78,20 @@ async def list_versions(call: Call) -> Json:
 @root.post("/signal/{resource_id}/{url_secret}", Rule.PUBLIC)
 @root.put("/signal/{resource_id}/{url_secret}", Rule.PUBLIC)
 async def signal_with_secret(call: Call) -> None:
+    """Deliver a signal that has come to a resource's signal URL. It needs no token: the service checks the URL's secret."""
     signal = SignalWithSecret(call.path("resource_id"), call.path("url_secret"), await signal_body(call))
     await call.ask(signal, Caller("signal", admin=True))
 
 
 @routes.get("/build_info", Rule.READER)
 async def show_build(call: Call) -> Json:
+    """Answer Heat's `build_info` with Ringstead's version, for both the API and the engine."""
     return {part: {"revision": f"ringstead {installed_version()}"} for part in ("api", "engine")}
 
 
 def _refusal(message: str) -> Handler:
+    """Return a handler that answers 501 with this message, or 404 if the path names a stack that does not exist."""
+
     async def refuse(call: Call) -> None:
         if "stack" in call.request.path_params:
             await find_stack(call)
@@ -98,6 +101,8 @@ def _refusal(message: str) -> Handler:
 
 
 def _in_project(route: Route) -> Route:
+    """Return the route under `/v1/{scope}`. Its handler checks that project, and gives errors the names that Heat has."""
+
     async def handle(call: Call) -> Json | Response | None:
         check_scope(call)
         try:

@@ -40,7 +40,10 @@ _INSTEAD: Final = {
 
 
 async def stack_body(call: Call, *names: str) -> Fields:
-    """A body that has a source, and of other fields only `names`."""
+    """Read and parse a body that carries a template.
+
+    Beside the source's fields, it may have only `names`. Raises ApiError.
+    """
     content = await read_body(call.request, BODY_BYTES_MAX)
     content_type = call.request.headers.get("content-type", "")
     if len(content) <= _IN_LOOP_BYTES_MAX:
@@ -64,10 +67,14 @@ def _parse(content: bytes, content_type: str) -> Json:
         spelt = json.loads(content, parse_float=orjson.Fragment)
     except (ValueError, RecursionError):
         return body
-    body |= {name: spelt[name] for name in ("template", "environment", "files") if isinstance(body.get(name), dict)}
-    for name, value in body["parameters"].items() if isinstance(body.get("parameters"), dict) else ():
-        if isinstance(value, float):
-            body["parameters"][name] = orjson.dumps(spelt["parameters"][name]).decode()
+    for name in ("template", "environment", "files"):
+        if isinstance(body.get(name), dict):
+            body[name] = spelt[name]
+    parameters = body.get("parameters")
+    if isinstance(parameters, dict):
+        for name, value in parameters.items():
+            if isinstance(value, float):
+                parameters[name] = orjson.dumps(spelt["parameters"][name]).decode()
     return body
 
 
@@ -89,13 +96,17 @@ def _compact(content: bytes, content_type: str) -> Json:
 
 
 def _files(given: Mapping[str, object]) -> dict[str, str]:
+    """Return a body's files as texts, by name. Raises ApiError if there are too many."""
     if len(given) > FILES_MAX:
         raise ApiError(400, f"a stack can have {FILES_MAX:,} files; combine some")
     return {name: _text(value, f"files.{name}") for name, value in given.items()}
 
 
 def source_of(body: Fields) -> StackSource:
-    """Beside `environment_files`, clients send their own merge of them as `environment`. Heat drops that too."""
+    """Return the template, files, environments and parameters of a body. Raises ApiError.
+
+    Beside `environment_files`, clients send their own merge of them as `environment`. That is dropped, as Heat does.
+    """
     files = _files(body.part("files", required=False).values)
     environments = body.values.get("environment_files") or []
     if not isinstance(environments, list) or not all(isinstance(name, str) and name in files for name in environments):
@@ -111,6 +122,7 @@ def source_of(body: Fields) -> StackSource:
 
 
 def _text(value: object, name: str) -> str:
+    """Return a document as text: as it is, or as JSON if it came parsed. Raises ApiError, which calls it `name`."""
     if not isinstance(value, str | dict):
         raise ApiError(400, f"{name} must be text or a JSON object")
     try:
@@ -120,13 +132,14 @@ def _text(value: object, name: str) -> str:
 
 
 def tags_of(fields: Fields, name: str = "tags") -> tuple[str, ...]:
-    """From a list, or from text with commas."""
+    """Return the tags in a field, which is a list or a text with commas."""
     if isinstance(fields.values.get(name), list):
         return fields.texts(name)
-    return tuple(filter(None, fields.text(name, "", chars_max=TAGS_CHARS_MAX).split(",")))
+    text = fields.text(name, "", chars_max=TAGS_CHARS_MAX)
+    return tuple(tag for tag in text.split(",") if tag)
 
 
 async def signal_body(call: Call) -> Json:
-    """No body and `null` are an empty signal."""
+    """Read the JSON object of a signal. No body and `null` are an empty signal."""
     content = await call.json(SIGN_IN_BYTES_MAX, may_be_empty=True)
     return dict(Fields({} if content is None else content).values)

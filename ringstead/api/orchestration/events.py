@@ -27,7 +27,10 @@ routes = Routes()
 
 
 def _shown(call: Call, event: StackEventRecord, root_url: str = "") -> Json:
-    """The link to the root tells python-heatclient that it need not ask each nested stack."""
+    """Return an event as Heat shows it.
+
+    The link to the root tells python-heatclient that it need not ask each nested stack.
+    """
     resource = stack_url(call, event.stack_name, event.stack_id, "resources", event.resource_name)
     stack = stack_url(call, event.stack_name, event.stack_id)
     return {
@@ -46,16 +49,22 @@ def _shown(call: Call, event: StackEventRecord, root_url: str = "") -> Json:
 @routes.get(f"{STACK}/events", Rule.READER)
 @routes.get(f"{RESOURCE}/events", Rule.READER)
 async def list_events(call: Call) -> Json:
-    stack, query = await find_stack(call), call.query.only(*_FILTERS, *PAGING, "nested_depth")
+    """List the events of a stack or of one resource, with the query's filters, order and page."""
+    stack = await find_stack(call)
+    query = call.query.only(*_FILTERS, *PAGING, "nested_depth")
     name = call.path("resource_name") if "resource_name" in call.request.path_params else ""
     request = ListStackEvents(stack.id, stack.project, name, query.integer("nested_depth", 0))
     if any(each in query for each in (*_FILTERS, "sort_keys")):
-        events = after_marker(call, sorted_by(call, list(await call.ask(request)), _SORT_KEYS))
-        events, _ = limited(call, matching(call, events, _FILTERS))
+        events = sorted_by(call, list(await call.ask(request)), _SORT_KEYS)
+        events = matching(call, after_marker(call, events), _FILTERS)
+        events, _ = limited(call, events)
     else:
-        marker, limit = query.text("marker", ""), query.integer("limit", 0)
+        marker = query.text("marker", "")
+        limit = query.integer("limit", 0)
         events = list(await call.ask(replace(request, marker=marker, limit=limit, newest_first=is_descending(call))))
-    if name not in ("", stack.name) and not (events or request.nested_depth or "marker" in query):
+    names_resource = name not in ("", stack.name)
+    may_be_unknown = not (events or request.nested_depth or "marker" in query)
+    if names_resource and may_be_unknown:
         await find_resource(call)  # a mistyped name is a 404
     root_url = stack_url(call, stack.name, stack.id) if request.nested_depth else ""
     return {"events": [_shown(call, each, root_url) async for each in in_turns(events)]}
@@ -63,8 +72,10 @@ async def list_events(call: Call) -> Json:
 
 @routes.get(f"{RESOURCE}/events/{{event}}", Rule.READER)
 async def show_event(call: Call) -> Json:
-    """Events hold no properties, since those may be secret."""
-    stack, name, key = await find_stack(call), call.path("resource_name"), call.path("event")
+    """Show one event of a resource. Its properties are empty, since they may be secret."""
+    stack = await find_stack(call)
+    name = call.path("resource_name")
+    key = call.path("event")
     for event in await call.ask(ListStackEvents(stack.id, stack.project, name)):
         if event.id == key:
             return {"event": _shown(call, event) | {"resource_properties": {}}}

@@ -38,35 +38,41 @@ def api_url(call: Call) -> str:
 
 
 def stack_url(call: Call, name: str, stack_id: str, *below: str) -> str:
-    return "/".join(
-        [api_url(call), "v1", *(quote(word, "") for word in (call.project, "stacks", name, stack_id, *below))]
-    )
+    """Return a stack's own URL in the caller's project, followed by the path segments in `below`."""
+    segments = (call.project, "stacks", name, stack_id, *below)
+    path = "/".join(quote(each, "") for each in segments)
+    return f"{api_url(call)}/v1/{path}"
 
 
 def links(**urls: str) -> list[Json]:
-    """Those of the URLs that are not empty."""
+    """Return the `links` of an answer, with one for each URL that is not empty. The keywords are the relations."""
     return [{"rel": relation, "href": url} for relation, url in urls.items() if url]
 
 
 async def find_stack(call: Call) -> StackSummary:
-    """The stack that the path names. Raises ServiceError and ApiError."""
+    """Return the stack that the path names. Raises ServiceError and ApiError."""
     key = call.path("stack")
     is_id = bool(_UUID.fullmatch(key))
     stack = await call.ask(FindStack(key, searched_project(call) if is_id else call.project))
-    if stack.id != key and ("stack_name" in call.request.path_params or stack.project != call.project):
+    needs_id = "stack_name" in call.request.path_params or stack.project != call.project
+    if needs_id and stack.id != key:
         raise ApiError(404, f"there is no stack with the ID {key!r}", "EntityNotFound")
     return stack
 
 
 def _add_redirect(method: str, suffix: str) -> None:
+    """Add the route that redirects `/stacks/NAME_OR_ID` with this suffix to the stack's own URL."""
+
     @routes.add(method, "/stacks/{stack}" + suffix, Rule.READER if method == "GET" else Rule.MEMBER, 302)
     async def redirect(call: Call) -> Response:
-        stack, query = await find_stack(call), str(call.request.query_params)
+        stack = await find_stack(call)
         if method != "GET":
             await read_body(call.request, BODY_BYTES_MAX)  # a client sends all of it before it reads the answer
-        return Response(
-            None, 302, {"location": stack_url(call, stack.name, stack.id) + suffix + (query and f"?{query}")}
-        )
+        location = stack_url(call, stack.name, stack.id) + suffix
+        query = str(call.request.query_params)
+        if query:
+            location += f"?{query}"
+        return Response(None, 302, {"location": location})
 
 
 for _method, _suffixes in _REDIRECTED.items():

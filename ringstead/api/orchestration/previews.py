@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from dataclasses import replace
 from typing import Any, Final
 
 from ringstead.api.core.call import Call, Json, time_z
@@ -34,15 +33,26 @@ routes = Routes()
 
 @routes.post("/stacks/preview", Rule.MEMBER)
 async def preview_creation(call: Call) -> Json:
-    """A nested stack appears as the list of its resources."""
+    """Show the stack that the body would create, with its resources. A nested stack appears as the list of its own."""
     wanted = await wanted_stack(call)
     plan = await call.ask(PlanStack(wanted.name, wanted.project, wanted.source, is_new=True, with_properties=True))
-    stack = StackSummary(_NO_ID, wanted.name, wanted.project, INIT, COMPLETE, "", call.backend.clock())
-    stack = replace(stack, description=plan.description, tags=wanted.tags)
-    stack = replace(stack, timeout_s=wanted.timeout_s, rolls_back=wanted.rolls_back)
+    stack = StackSummary(
+        id=_NO_ID,
+        name=wanted.name,
+        project=wanted.project,
+        action=INIT,
+        status=COMPLETE,
+        reason="",
+        created_s=call.backend.clock(),
+        description=plan.description,
+        tags=wanted.tags,
+        timeout_s=wanted.timeout_s,
+        rolls_back=wanted.rolls_back,
+    )
     lists: dict[str, list[Any]] = defaultdict(list)
     for one, shown in await _resources(call, stack, plan):
-        lists[one.path.rpartition("/")[0]].append(lists[one.path] if one.is_nested else shown)
+        parent = one.path.rpartition("/")[0]
+        lists[parent].append(lists[one.path] if one.is_nested else shown)
     details = StackDetails(stack, {**plan.parameters, "OS::stack_id": _NO_ID})
     findings = _extension_fields(problems=plan.problems, warnings=plan.warnings)
     return {"stack": shown_stack(call, details) | {"resources": lists[""]} | findings}
@@ -51,7 +61,9 @@ async def preview_creation(call: Call) -> Json:
 @routes.put(f"{STACK}/preview", Rule.MEMBER)
 @routes.patch(f"{STACK}/preview", Rule.MEMBER)
 async def preview_update(call: Call) -> Json:
-    stack, show_nested = await find_stack(call), call.query.flag("show_nested", False)
+    """Show which resources the update in the body would add, update, replace, delete or leave unchanged."""
+    stack = await find_stack(call)
+    show_nested = call.query.flag("show_nested", False)
     wanted = await wanted_update(call, stack)
     options = {name: getattr(wanted, name) for name in ("patch", "clear_parameters", "converge")}
     plan = await call.ask(PlanStack(stack.id, stack.project, wanted.source, **options, with_properties=True))
@@ -71,10 +83,12 @@ async def preview_update(call: Call) -> Json:
 
 
 def _extension_fields(**fields: object) -> Json:
+    """Return the fields that are not empty, under names that begin with `ringstead:`."""
     return {f"ringstead:{name}": value for name, value in fields.items() if value}
 
 
 async def _resources(call: Call, stack: StackSummary, plan: StackPlan) -> list[tuple[PlannedResource, Json]]:
+    """Return each resource of a plan together with its form in Heat's previews."""
     attributes = {kind.name: dict.fromkeys(kind.attributes) for kind in await call.ask(ListResourceTypes())}
     stack_ids = {"": stack.id} | {one.path: one.physical_id for one in plan.resources if one.is_nested}
     required_by: dict[tuple[str, str], list[str]] = defaultdict(list)
@@ -84,11 +98,13 @@ async def _resources(call: Call, stack: StackSummary, plan: StackPlan) -> list[t
         for other in one.requires:
             required_by[parent, other].append(name)
         more = {"attributes": attributes.get(one.type, {}), "required_by": required_by[parent, name]}
-        found.append((one, _resource(stack, stack_ids.get(parent) or _NO_ID, one) | more))
+        stack_id = stack_ids.get(parent) or _NO_ID
+        found.append((one, _resource(stack, stack_id, one) | more))
     return found
 
 
 def _resource(root: StackSummary, stack_id: str, one: PlannedResource) -> Json:
+    """Return a planned resource as Heat's previews show it, without its attributes and `required_by`."""
     *parents, name = one.path.split("/")
     identity = {"tenant": root.project, "stack_name": "-".join([root.name, *parents]), "stack_id": stack_id}
     return {
@@ -102,6 +118,8 @@ def _resource(root: StackSummary, stack_id: str, one: PlannedResource) -> Json:
         **({"parent_resource": parents[-1]} if parents else {}),
         "resource_action": INIT,
         "resource_status": COMPLETE,
-        **dict.fromkeys(("resource_status_reason", "description"), ""),
-        **dict.fromkeys(("creation_time", "updated_time")),
+        "resource_status_reason": "",
+        "description": "",
+        "creation_time": None,
+        "updated_time": None,
     }

@@ -25,6 +25,7 @@ routes = Routes()
 
 
 def _shown(call: Call, one: StackResource, *, detailed: bool) -> Json:
+    """Return a resource as Heat shows it; if `detailed`, with its attributes."""
     shown: Json = {
         "resource_name": one.name,
         "logical_resource_id": one.name,
@@ -38,28 +39,33 @@ def _shown(call: Call, one: StackResource, *, detailed: bool) -> Json:
         "links": links(
             self=stack_url(call, one.stack_name, one.stack_id, "resources", one.name),
             stack=stack_url(call, one.stack_name, one.stack_id),
-            nested=one.nested_id and stack_url(call, one.nested_name, one.nested_id),
+            nested=stack_url(call, one.nested_name, one.nested_id) if one.nested_id else "",
         ),
     }
     if one.is_kept:
         shown["ringstead:kept"] = True
     if one.parent_resource:
         shown["parent_resource"] = one.parent_resource
-    return shown | {"description": "", "attributes": one.attributes or {}} if detailed else shown
+    if detailed:
+        shown["description"] = ""
+        shown["attributes"] = one.attributes or {}
+    return shown
 
 
 @routes.get(f"{STACK}/resources", Rule.READER)
 async def list_resources(call: Call) -> Json:
-    stack, query = await find_stack(call), call.query.only(*_FILTERS, "nested_depth", "with_detail")
+    stack = await find_stack(call)
+    query = call.query.only(*_FILTERS, "nested_depth", "with_detail")
     detailed = query.flag("with_detail", False)
     found = await call.ask(ListStackResources(stack.id, stack.project, query.integer("nested_depth", 0), detailed))
-    return {
-        "resources": [_shown(call, each, detailed=detailed) async for each in in_turns(matching(call, found, _FILTERS))]
-    }
+    wanted = matching(call, found, _FILTERS)
+    return {"resources": [_shown(call, each, detailed=detailed) async for each in in_turns(wanted)]}
 
 
 async def find_resource(call: Call) -> StackResource:
-    stack, further = await find_stack(call), tuple(call.request.query_params.getlist("with_attr"))
+    """Return the resource that the path names, with its attributes and those that `with_attr` asks for."""
+    stack = await find_stack(call)
+    further = tuple(call.request.query_params.getlist("with_attr"))
     return await call.ask(ShowStackResource(stack.id, stack.project, call.path("resource_name"), further))
 
 
@@ -75,9 +81,12 @@ async def show_metadata(call: Call) -> Json:
 
 @routes.patch(RESOURCE, Rule.MEMBER)
 async def mark_resource(call: Call) -> None:
-    stack, body = await find_stack(call), (await call.body()).only("mark_unhealthy", "resource_status_reason")
-    mark = body.flag("mark_unhealthy"), body.text("resource_status_reason", "")
-    await call.ask(MarkStackResource(stack.id, stack.project, call.path("resource_name"), *mark))
+    """Mark a resource as unhealthy, so that the next update replaces it, or as healthy again."""
+    stack = await find_stack(call)
+    body = (await call.body()).only("mark_unhealthy", "resource_status_reason")
+    is_unhealthy = body.flag("mark_unhealthy")
+    reason = body.text("resource_status_reason", "")
+    await call.ask(MarkStackResource(stack.id, stack.project, call.path("resource_name"), is_unhealthy, reason))
 
 
 @routes.post(f"{RESOURCE}/signal", Rule.MEMBER)

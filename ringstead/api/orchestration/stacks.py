@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -50,19 +51,24 @@ _TAG_FILTERS: Final[dict[str, Callable[[set[str], set[str]], bool]]] = {
     "not_tags_any": lambda wanted, tags: not wanted & tags,
 }
 _SORT_KEYS: Final = {
-    **dict.fromkeys(("creation_time", "created_at"), "created_s"),
-    **dict.fromkeys(("updated_time", "updated_at"), "updated_s"),
-    **dict.fromkeys(("stack_name", "name"), "name"),
-    **dict.fromkeys(("stack_status", "status"), "state"),
+    "creation_time": "created_s",
+    "created_at": "created_s",
+    "updated_time": "updated_s",
+    "updated_at": "updated_s",
+    "stack_name": "name",
+    "name": "name",
+    "stack_status": "state",
+    "status": "state",
 }
 _LISTED_MAX: Final = Size(1000, 256 << 10)
-"""The description and the parameters of one stack in a list."""
+"""The room for the description and the parameters of one stack in a list."""
 _SWITCHES: Final = ("show_deleted", "show_nested", "show_hidden", "global_tenant", "with_count")
 
 routes = Routes()
 
 
 def _summary(call: Call, stack: StackSummary) -> Json:
+    """Return a stack as Heat's lists show it."""
     times = {"creation_time": stack.created_s, "updated_time": stack.updated_s, "deletion_time": stack.deleted_s}
     return {
         "id": stack.id,
@@ -80,66 +86,81 @@ def _summary(call: Call, stack: StackSummary) -> Json:
 
 
 def shown_stack(call: Call, details: StackDetails) -> Json:
-    """Without its outputs."""
+    """Return a stack as Heat shows it in detail, with its parameters but without its outputs."""
     stack = details.stack
+    description = stack.description or "No description"
     return _summary(call, stack) | {
-        **dict.fromkeys(("description", "template_description"), stack.description or "No description"),
+        "description": description,
+        "template_description": description,
         "parameters": details.parameters,
         "disable_rollback": not stack.rolls_back,
-        "timeout_mins": int(-(-stack.timeout_s // 60)) or None,
+        "timeout_mins": math.ceil(stack.timeout_s / 60) or None,
         "capabilities": [],
         "notification_topics": [],
     }
 
 
 def _output_heading(output: StackOutput) -> Json:
+    """Return an output's key and description, without its value."""
     return {"output_key": output.key, "description": output.description or "No description given"}
 
 
 def _output(output: StackOutput) -> Json:
+    """Return an output as Heat shows it: key, description, value, and its error if it has one."""
     error = {"output_error": output.error} if output.error else {}
     return _output_heading(output) | {"output_value": output.value, **error}
 
 
 async def _listed(call: Call) -> tuple[list[StackSummary], Json]:
-    """The stacks of the page, and the other fields of the answer. openstacksdk writes the tag filters with hyphens."""
+    """Return the page of stacks that the query asks for, and the answer's other fields: `count` and `links`."""
+    # openstacksdk writes the tag filters with hyphens.
     query = Fields({name.replace("-", "_"): value for name, value in call.query.values.items()})
     query.only(*_FILTERS, *_TAG_FILTERS, *_SWITCHES, *PAGING)
     project = "" if call.admin and "tenant" in query else listed_project(call, "global_tenant")
     with_nested = query.flag("show_nested", False) or "owner_id" in query
-    found = matching(
-        call, await call.ask(stacks.ListStacks(project, with_nested, query.flag("show_deleted", False))), _FILTERS
-    )
+    request = stacks.ListStacks(project, with_nested, query.flag("show_deleted", False))
+    found = matching(call, await call.ask(request), _FILTERS)
     if not query.flag("show_hidden", False):
         found = [each for each in found if HIDDEN_TAG not in each.tags]
     for name, holds in _TAG_FILTERS.items():
-        if wanted := set(tags_of(query, name)):
+        wanted = set(tags_of(query, name))
+        if wanted:
             found = [each for each in found if holds(wanted, set(each.tags))]
-    page, following = limited(call, after_marker(call, sorted_by(call, found, _SORT_KEYS)))
-    count = {"count": len(found)} if query.flag("with_count", False) else {}
-    return page, {**count, **({"links": links(next=following)} if following else {})}
+    ordered = sorted_by(call, found, _SORT_KEYS)
+    page, next_url = limited(call, after_marker(call, ordered))
+    rest: Json = {}
+    if query.flag("with_count", False):
+        rest["count"] = len(found)
+    if next_url:
+        rest["links"] = links(next=next_url)
+    return page, rest
 
 
 @routes.get("/stacks", Rule.READER)
 async def list_stacks(call: Call) -> Json:
     page, rest = await _listed(call)
-    return {
-        "stacks": [
-            _summary(call, each) | ({"project": each.project} if call.admin else {}) async for each in in_turns(page)
-        ],
-        **rest,
-    }
+    shown = []
+    async for stack in in_turns(page):
+        summary = _summary(call, stack)
+        if call.admin:
+            summary["project"] = stack.project
+        shown.append(summary)
+    return {"stacks": shown, **rest}
 
 
 @routes.get("/stacks/detail", Rule.READER)
 async def list_details(call: Call) -> Json:
+    """List the stacks with their parameters."""
     page, rest = await _listed(call)
     room = Room()
     return {"stacks": [shown_stack(call, await _listed_details(call, each, room)) for each in page], **rest}
 
 
 async def _listed_details(call: Call, stack: StackSummary, room: Room) -> StackDetails:
-    """A stack that can't be read or is too large appears without parameters, and takes nothing from the others."""
+    """Return a stack's details for a list, and take their size from `room`.
+
+    A stack that can't be read or is too large appears without parameters, and takes nothing from the others.
+    """
     try:
         details = await _details(call, stack, resolve=False)
     except ServiceError:
@@ -151,6 +172,7 @@ async def _listed_details(call: Call, stack: StackSummary, room: Room) -> StackD
 
 
 async def _details(call: Call, stack: StackSummary, *, resolve: bool, output: str = "") -> StackDetails:
+    """Ask for a stack's parameters and outputs. With `resolve` the outputs get their values: all, or only `output`."""
     return await call.ask(stacks.ShowStack(stack.id, stack.project, resolve, output))
 
 
@@ -158,10 +180,14 @@ async def _details(call: Call, stack: StackSummary, *, resolve: bool, output: st
 async def show_stack(call: Call) -> Json:
     resolve = call.query.flag("resolve_outputs", True)
     details = await _details(call, await find_stack(call), resolve=resolve)
-    return {"stack": shown_stack(call, details) | ({"outputs": list(map(_output, details.outputs))} if resolve else {})}
+    shown = shown_stack(call, details)
+    if resolve:
+        shown["outputs"] = [_output(each) for each in details.outputs]
+    return {"stack": shown}
 
 
 async def wanted_stack(call: Call) -> stacks.CreateStack:
+    """Read the body, and return the request that would create its stack."""
     body = await stack_body(call, *SETTINGS)
     return stacks.CreateStack(
         body.text("stack_name"),
@@ -176,7 +202,10 @@ async def wanted_stack(call: Call) -> stacks.CreateStack:
 
 @routes.post("/stacks", Rule.MEMBER, 201)
 async def create_stack(call: Call) -> Response:
-    """A stack outlives the token and can create keys, so it needs the right to delegate, as Heat's trust does."""
+    """Begin to create the stack that the body describes, and answer with its id and URL.
+
+    A stack outlives the token and can create keys, so it needs the right to delegate, as Heat's trust does.
+    """
     await require_delegation(call, call.project, call.user.role_ids)
     stack = await call.ask(await wanted_stack(call))
     url = stack_url(call, stack.name, stack.id)
@@ -184,8 +213,12 @@ async def create_stack(call: Call) -> Response:
 
 
 async def wanted_update(call: Call, stack: StackSummary) -> stacks.UpdateStack:
-    """PATCH keeps what its body leaves out. As in Heat, a name or ID in the body has no effect."""
-    body, patch = await stack_body(call, *UPDATE_SETTINGS), call.request.method == "PATCH"
+    """Read the body, and return the request that would update this stack.
+
+    PATCH keeps what its body leaves out. As in Heat, a name or ID in the body has no effect.
+    """
+    body = await stack_body(call, *UPDATE_SETTINGS)
+    patch = call.request.method == "PATCH"
     given = {name for name, value in body.values.items() if value is not None}
     return stacks.UpdateStack(
         stack.id,
@@ -205,7 +238,8 @@ async def wanted_update(call: Call, stack: StackSummary) -> stacks.UpdateStack:
 @routes.patch(STACK, Rule.MEMBER, 202)
 async def update_stack(call: Call) -> None:
     await require_delegation(call, call.project, call.user.role_ids)
-    await call.ask(await wanted_update(call, await find_stack(call)))
+    stack = await find_stack(call)
+    await call.ask(await wanted_update(call, stack))
 
 
 @routes.delete(STACK, Rule.MEMBER, 204)
@@ -216,7 +250,10 @@ async def delete_stack(call: Call) -> None:
 
 @routes.post(f"{STACK}/actions", Rule.MEMBER)
 async def act(call: Call) -> None:
-    stack, names = await find_stack(call), list((await call.body()).values)
+    """Begin the one action that the body names: a check, a suspension, a resumption or a cancel."""
+    stack = await find_stack(call)
+    body = await call.body()
+    names = list(body.values)
     if len(names) != 1 or names[0] not in _ACTIONS:
         raise ApiError(400, f"the body must have exactly one of {', '.join(_ACTIONS)}")
     await call.ask(_ACTIONS[names[0]](stack.id, stack.project))
@@ -224,15 +261,17 @@ async def act(call: Call) -> None:
 
 @routes.get(f"{STACK}/outputs", Rule.READER)
 async def list_outputs(call: Call) -> Json:
-    return {
-        "outputs": list(map(_output_heading, (await _details(call, await find_stack(call), resolve=False)).outputs))
-    }
+    """List the keys and descriptions of a stack's outputs, without their values."""
+    details = await _details(call, await find_stack(call), resolve=False)
+    return {"outputs": [_output_heading(each) for each in details.outputs]}
 
 
 @routes.get(f"{STACK}/outputs/{{output:path}}", Rule.READER)
 async def show_output(call: Call) -> Json:
-    stack, key = await find_stack(call), call.path("output")
-    for output in (await _details(call, stack, resolve=True, output=key)).outputs:
+    stack = await find_stack(call)
+    key = call.path("output")
+    details = await _details(call, stack, resolve=True, output=key)
+    for output in details.outputs:
         if output.key == key:
             return {"output": _output(output)}
     raise ApiError(404, f"stack {stack.name} has no output {key!r}", "NotFound")
@@ -242,6 +281,8 @@ async def show_output(call: Call) -> Json:
 @routes.get(f"{STACK}/environment", Rule.MEMBER)
 @routes.get(f"{STACK}/files", Rule.MEMBER)
 async def show_document(call: Call) -> Json:
+    """Show a stack's template, environment or files, as the last segment of the path says."""
     stack = await find_stack(call)
     documents = await call.ask(stacks.ShowStackDocuments(stack.id, stack.project))
-    return dict(getattr(documents, call.request.scope["path"].rpartition("/")[2].strip()))
+    name = call.request.scope["path"].rpartition("/")[2].strip()
+    return dict(getattr(documents, name))

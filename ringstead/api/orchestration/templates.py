@@ -20,50 +20,53 @@ routes = Routes()
 
 @routes.post("/validate", Rule.MEMBER)
 async def validate(call: Call) -> Json:
-    """Heat's error 99001 is a missing service, which validation never reports here."""
+    """Validate the body's template, and answer with the report on its parameters.
+
+    It accepts `ignore_errors=99001`. That is Heat's error for a missing service, which validation never reports here.
+    """
     show_nested = call.query.only("show_nested", ignore_errors="99001").flag("show_nested", False)
-    report = await call.ask(ValidateTemplate(call.project, source_of(await stack_body(call)), show_nested))
+    source = source_of(await stack_body(call))
+    report = await call.ask(ValidateTemplate(call.project, source, show_nested))
     return dict(report.content)
 
 
 @routes.get("/template_versions", Rule.READER)
 async def list_versions(call: Call) -> Json:
-    return {
-        "template_versions": [
-            {
-                "version": f"{_VERSION}.{one.date}",
-                "type": "hot",
-                "aliases": [f"{_VERSION}.{one.release}"] if one.release else [],
-            }
-            for one in await call.ask(ListTemplateVersions())
-        ]
-    }
+    """List the template versions, each with its release's name as an alias."""
+    versions = []
+    for one in await call.ask(ListTemplateVersions()):
+        aliases = [f"{_VERSION}.{one.release}"] if one.release else []
+        versions.append({"version": f"{_VERSION}.{one.date}", "type": "hot", "aliases": aliases})
+    return {"template_versions": versions}
 
 
 @routes.get("/template_versions/{template_version}/functions", Rule.READER)
 async def list_functions(call: Call) -> Json:
+    """List the functions of the template version that the path names by its date or release."""
     wanted = call.path("template_version").removeprefix(f"{_VERSION}.")
     for one in await call.ask(ListTemplateVersions(call.query.flag("with_condition_func", False))):
         if wanted and wanted in (one.date, one.release):
-            return {
-                "template_functions": [{"functions": key, "description": text} for key, text in one.functions.items()]
-            }
+            functions = [{"functions": key, "description": text} for key, text in one.functions.items()]
+            return {"template_functions": functions}
     raise ApiError(404, f"there is no template version {wanted!r}", "NotFound")
 
 
 def _support(kind: ResourceTypeDetails) -> Json:
-    status, message = ("DEPRECATED", f"Use {kind.successor}.") if kind.successor else ("SUPPORTED", None)
+    """Return a type's `support_status`: deprecated if it has a successor, and otherwise supported."""
+    status = "DEPRECATED" if kind.successor else "SUPPORTED"
+    message = f"Use {kind.successor}." if kind.successor else None
     return {"status": status, "message": message, "version": None, "previous_status": None}
 
 
 @routes.get("/resource_types", Rule.READER)
 async def list_types(call: Call) -> Json:
-    """`name` is a regular expression for a part of the name."""
+    """List the resource types. The query's `name` is a regular expression for a part of their names."""
     query = call.query.only("name", "support_status", "with_description")
     status = query.choice("support_status", ("SUPPORTED", "DEPRECATED", "UNSUPPORTED", "HIDDEN", "UNKNOWN"), "")
     kinds = await call.ask(ListResourceTypes())
     names = {one.name for one in kinds}
-    names = await matching_texts(query, "name", names, call.project) if "name" in query else names
+    if "name" in query:
+        names = await matching_texts(query, "name", names, call.project)
     found = [one for one in kinds if one.name in names and status in ("", _support(one)["status"])]
     if query.flag("with_description", False):
         return {"resource_types": [{"resource_type": one.name, "description": one.description} for one in found]}
@@ -71,6 +74,7 @@ async def list_types(call: Call) -> Json:
 
 
 async def _type(call: Call) -> ResourceTypeDetails:
+    """Return the resource type that the path names. Raises ApiError, 404."""
     for kind in await call.ask(ListResourceTypes()):
         if kind.name == call.path("type_name"):
             return kind
@@ -91,7 +95,7 @@ async def show_type(call: Call) -> Json:
 
 @routes.get("/resource_types/{type_name}/template", Rule.READER)
 async def show_type_template(call: Call) -> Json:
-    """A template with one such resource, a parameter for each property, and an output for each attribute."""
+    """Show a template with one resource of this type, a parameter for each property, and an output for each attribute."""
     if call.query.text("template_type", "hot") != "hot":
         raise call.query.wrong("template_type", "must be hot: CloudFormation's format is not supported")
     kind = await _type(call)
@@ -108,5 +112,6 @@ async def show_type_template(call: Call) -> Json:
 
 
 def _parameter(schema: Json) -> Json:
+    """Return the template parameter that stands for a property with this schema."""
     kept: Json = {key: schema[key] for key in ("description", "default") if key in schema}
     return {"type": _PARAMETER_TYPES.get(schema["type"], schema["type"]), **kept}

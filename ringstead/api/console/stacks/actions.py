@@ -45,31 +45,42 @@ _PLAN_LINES_MAX: Final = 4000
 
 
 def _plan_block(plan: StackPlan) -> Block:
+    """Return the block that shows a plan: the counts of its actions, and as many changing resources as fit."""
     counts = Counter[str](each.action for each in plan.resources)
     changing = [each for each in plan.resources if each.action != "keep"]
-    summary = ", ".join(f"{counts[action]:,} to {action}" for action in (*_TONES, "keep") if counts[action])
+    if changing:
+        summary = ", ".join(f"{counts[action]:,} to {action}" for action in (*_TONES, "keep") if counts[action])
+    else:
+        summary = "no resource changes"
     line_counts = accumulate(2 + len(each.changes) for each in changing)
     shown = [each for each, count in zip(changing, line_counts, strict=True) if count <= _PLAN_LINES_MAX]
-    values = {"changing": shown, "more": len(changing) - len(shown), "tones": _TONES}
-    return Custom("stack_plan.html", values | {"summary": summary if changing else "no resource changes"})
+    values = {"changing": shown, "more": len(changing) - len(shown), "tones": _TONES, "summary": summary}
+    return Custom("stack_plan.html", values)
 
 
 def _at_risk(plan: StackPlan) -> dict[str, str]:
+    """Return a label for each resource whose data the plan would destroy, by its path."""
     return {each.path: f"{each.path}: {each.data_at_risk}" for each in plan.resources if each.data_at_risk}
 
 
 def _plan_to_confirm(visit: Visit, request: PlanStack, plan: StackPlan) -> Done | None:
-    """The plan to show, or None if the visitor has seen and accepted this one. Raises Refused."""
+    """Return the answer that shows the plan and asks for approval; None if the visitor has seen and accepted this plan.
+
+    Raises Refused if it was accepted without a tick for each loss of data.
+    """
     steps = [(each.path, each.action, bool(each.data_at_risk)) for each in plan.resources]
-    digest = hashlib.sha256(ascii((astuple(request), plan.stack_id, plan.revision, steps)).encode()).hexdigest()
-    seen, at_risk = visit.exact("plan", ""), _at_risk(plan)
+    content = ascii((astuple(request), plan.stack_id, plan.revision, steps))
+    digest = hashlib.sha256(content.encode()).hexdigest()
+    seen = visit.exact("plan", "")
+    at_risk = _at_risk(plan)
     if seen == digest and not plan.problems:
-        if missing := at_risk.keys() - set(visit.all("destroy_data")):
-            raise Refused(
-                f"Allow the loss of the data of {min(missing)}, or change the template.", field="destroy_data"
-            )
+        missing = at_risk.keys() - set(visit.all("destroy_data"))
+        if missing:
+            message = f"Allow the loss of the data of {min(missing)}, or change the template."
+            raise Refused(message, field="destroy_data")
         return None
-    notices, fields = [], [Field("plan", "", "hidden", value="" if plan.problems else digest)]
+    notices = []
+    fields = [Field("plan", "", "hidden", value="" if plan.problems else digest)]
     if plan.problems:
         notices.append(Notice("This plan cannot be applied", "bad", plan.problems))
     elif seen:
@@ -83,10 +94,12 @@ def _plan_to_confirm(visit: Visit, request: PlanStack, plan: StackPlan) -> Done 
 
 
 def _api_url(visit: Visit) -> str:
+    """Return the URL of the Orchestration API, with which the stack's signal URLs begin."""
     return f"{visit.backend.url(visit.request)}/orchestration"
 
 
 def _go_to_stack(verb: str, stack: StackSummary) -> Done:
+    """Return the result that says what has begun, such as `Creating web`, and opens the stack's page."""
     return Done(f"{verb} {stack.name}", go=url("/stacks/show", things.key_of(stack)))
 
 
@@ -95,19 +108,29 @@ def _rollback_field(*, value: bool) -> Field:
 
 
 async def _create_form(visit: Visit) -> Form:
-    name = things.free_name("stack", (each.name for each in await visit.ask(stacks.ListStacks(visit.project))))
+    """Return the form for a new stack, which suggests a free name."""
+    present = await visit.ask(stacks.ListStacks(visit.project))
+    name = things.free_name("stack", (each.name for each in present))
     fields = [things.new_id_field(), things.name_field(name), *source_fields(is_new=True), _rollback_field(value=False)]
     return Form(fields, submit=_SHOW_PLAN)
 
 
 @routes.action("/stacks/create", "Create stack", cloud("stack.create"), form=_create_form)
 async def create(visit: Visit) -> Done:
-    wanted = visit.text("new_name"), visit.project, await read_source(visit, visit.project)
-    planning = PlanStack(*wanted, is_new=True)
-    if question := _plan_to_confirm(visit, planning, await visit.ask(planning)):
+    """Show the plan of the form's new stack, or begin its creation once the visitor has accepted that plan."""
+    name = visit.text("new_name")
+    source = await read_source(visit, visit.project)
+    planning = PlanStack(name, visit.project, source, is_new=True)
+    plan = await visit.ask(planning)
+    if question := _plan_to_confirm(visit, planning, plan):
         return question
     request = stacks.CreateStack(
-        *wanted, rolls_back=visit.flag("rolls_back"), api_url=_api_url(visit), id=visit.text("id", "")
+        name,
+        visit.project,
+        source,
+        rolls_back=visit.flag("rolls_back"),
+        api_url=_api_url(visit),
+        id=visit.text("id", ""),
     )
     return _go_to_stack("Creating", await visit.ask(request))
 
@@ -124,9 +147,15 @@ async def _update_form(visit: Visit) -> Form:
 
 @routes.action("/stacks/update", "Update", cloud("stack.update"), form=_update_form)
 async def update(visit: Visit) -> Done:
+    """Show the plan of the form's update, or begin the update once the visitor has accepted that plan."""
     stack = await visit.ask(stacks.FindStack(*things.target(visit)))
-    target, patch, converge = (stack.id, stack.project), visit.flag("patch"), visit.flag("converge")
-    present = (await visit.ask(stacks.ShowStackDocuments(*target))).files if patch and visit.all("file_name") else {}
+    target = (stack.id, stack.project)
+    patch = visit.flag("patch")
+    converge = visit.flag("converge")
+    present: Mapping[str, str] = {}
+    if patch and visit.all("file_name"):
+        documents = await visit.ask(stacks.ShowStackDocuments(*target))
+        present = documents.files
     source = await read_source(visit, stack.project, present)
     planning = PlanStack(*target, source, patch, converge=converge)
     plan = await visit.ask(planning)
@@ -146,6 +175,7 @@ async def update(visit: Visit) -> Done:
 
 
 async def _delete_form(visit: Visit) -> Form:
+    """Return the form that confirms a stack's deletion. It shows the plan, or why there is none."""
     stack = await visit.ask(stacks.FindStack(*things.target(visit)))
     try:
         block = _plan_block(await visit.ask(PlanStackDeletion(stack.id, stack.project)))
@@ -155,9 +185,12 @@ async def _delete_form(visit: Visit) -> Form:
 
 
 async def _cancel_form(visit: Visit) -> Form:
+    """Return the form that confirms a cancel. It offers a rollback for a creation or an update."""
     stack = await visit.ask(stacks.FindStack(*things.target(visit)))
-    fields = [Field("roll_back", "Roll back what it has done", "checkbox", value=True)]
-    return Form(fields * (stack.action in (CREATE, UPDATE)), "This stops the operation in progress.", submit="Stop it")
+    fields = []
+    if stack.action in (CREATE, UPDATE):
+        fields.append(Field("roll_back", "Roll back what it has done", "checkbox", value=True))
+    return Form(fields, "This stops the operation in progress.", submit="Stop it")
 
 
 @routes.action("/stacks/cancel", "Cancel operation", cloud("stack.cancel"), form=_cancel_form)
@@ -174,9 +207,12 @@ async def delete(visit: Visit) -> Done:
 def _add_operation(
     verb: str, doing: str, request: Callable[[str, str], Request[StackSummary]], form: Form | None = None
 ) -> None:
+    """Add the action `/stacks/VERB`, which sends `request` for a stack. `doing` begins its message; `form` confirms it."""
+
     @routes.action(f"/stacks/{verb}", verb.capitalize(), cloud(f"stack.{verb}"), form=form, bulk=True)
     async def start(visit: Visit) -> Done:
-        return Done(f"{doing} {(await visit.ask(request(*things.target(visit)))).name}")
+        stack = await visit.ask(request(*things.target(visit)))
+        return Done(f"{doing} {stack.name}")
 
 
 _add_operation("check", "Checking", stacks.CheckStack)

@@ -62,9 +62,11 @@ class Graph(NamedTuple):
 
 
 def lay_out(resources: Sequence[StackResource]) -> Graph:
-    """For the resources of one template; there is at least one."""
+    """Return the boxes and lines of the dependency graph of one template's resources. There must be at least one."""
     layers = _layers(resources)
-    rows = [[Node(index, each) for each in _grouped(layer)] for index, layer in enumerate(layers[:LAYERS_MAX])]
+    rows = []
+    for index, layer in enumerate(layers[:LAYERS_MAX]):
+        rows.append([Node(index, group) for group in _grouped(layer)])
     boxes = [box for row in rows for box in row]
     _connect(boxes, rows)
     width = max(sum(node.width + _GAP for node in row) for row in rows) - _GAP
@@ -75,14 +77,19 @@ def lay_out(resources: Sequence[StackResource]) -> Graph:
             _place(row, width, lambda node: node.below)
         for row in rows:
             _place(row, width, lambda node: node.above or node.below)
-    lines = [(_line(upper, node), bool(node.resources)) for row in rows for node in row for upper in node.above]
-    return Graph(boxes, lines, width, boxes[-1].y + BOX_HEIGHT, sum(map(len, layers[LAYERS_MAX:])))
+    nodes = [node for row in rows for node in row]
+    lines = [(_line(upper, node), bool(node.resources)) for node in nodes for upper in node.above]
+    height = boxes[-1].y + BOX_HEIGHT
+    omitted = sum(len(layer) for layer in layers[LAYERS_MAX:])
+    return Graph(boxes, lines, width, height, omitted)
 
 
 def _layers(resources: Sequence[StackResource]) -> list[list[StackResource]]:
+    """Sort the resources into layers from the top down, so that each lies below all that it depends on."""
     names = {each.name for each in resources}
     requires = {each.name: names.intersection(each.requires) for each in resources}
-    sorter, count = TopologicalSorter(requires), 0
+    sorter = TopologicalSorter(requires)
+    count = 0
     with suppress(CycleError):  # old and new dependencies can form one during an update; it goes into the last layer
         sorter.prepare()
     depths: dict[str, int] = {}
@@ -100,19 +107,30 @@ def _layers(resources: Sequence[StackResource]) -> list[list[StackResource]]:
 
 
 def _grouped(layer: Sequence[StackResource]) -> list[list[StackResource]]:
-    """The most frequent types share boxes first. If there are still too many, the last box takes the rest."""
+    """Divide a layer's resources among at most `ROW_BOXES_MAX` boxes, and return the resources of each box.
+
+    The most frequent types share boxes first. If there are still too many, the last box takes the rest.
+    """
     by_type: defaultdict[str, list[StackResource]] = defaultdict(list)
     for each in layer:
         by_type[each.type].append(each)
-    groups, excess = [], len(layer) - ROW_BOXES_MAX
+    groups = []
+    excess = len(layer) - ROW_BOXES_MAX
     for same in sorted(by_type.values(), key=len, reverse=True):
-        groups += [same] if excess > 0 else [[each] for each in same]
+        if excess > 0:
+            groups.append(same)
+        else:
+            groups += [[each] for each in same]
         excess -= len(same) - 1
+    boxes = groups[: ROW_BOXES_MAX - 1]
     rest = [each for group in groups[ROW_BOXES_MAX - 1 :] for each in group]
-    return groups[: ROW_BOXES_MAX - 1] + [rest] * bool(rest)
+    if rest:
+        boxes.append(rest)
+    return boxes
 
 
 def _direct_dependencies(boxes: Sequence[Node]) -> Iterator[tuple[Node, Node]]:
+    """Yield the pairs of an upper box and a lower one that depends on it, except those that follow from other pairs."""
     box_of = {each.name: box for box in boxes for each in box.resources}
     ancestors: dict[Node, set[Node]] = {}
     for box in boxes:
@@ -124,7 +142,10 @@ def _direct_dependencies(boxes: Sequence[Node]) -> Iterator[tuple[Node, Node]]:
 
 
 def _connect(boxes: Sequence[Node], rows: Sequence[list[Node]]) -> None:
-    """All long lines from one box share a lane."""
+    """Link the boxes that depend on each other. A line that skips layers gets a lane, whose pieces are added to `rows`.
+
+    All long lines from one box share a lane.
+    """
     lanes = {box: [box] for box in boxes}
     links = []
     for upper, box in _direct_dependencies(boxes):
@@ -133,14 +154,20 @@ def _connect(boxes: Sequence[Node], rows: Sequence[list[Node]]) -> None:
             lane.append(Node(layer))
             rows[layer].append(lane[-1])
         links.append((lane[-1], box))
-    for upper, lower in links + [pair for lane in lanes.values() for pair in pairwise(lane)]:
+    for lane in lanes.values():
+        links += pairwise(lane)
+    for upper, lower in links:
         upper.below.append(lower)
         lower.above.append(upper)
 
 
 def _place(row: list[Node], width: int, neighbours: Callable[[Node], list[Node]]) -> None:
     """Move each node as near to its neighbours' middle as the others in its row allow."""
-    wanted = {node: fmean([each.x for each in neighbours(node)] or [node.x or width / 2]) for node in row}
+    wanted: dict[Node, float] = {}
+    for node in row:
+        middles = [each.x for each in neighbours(node)]
+        own_middle = node.x or width / 2
+        wanted[node] = fmean(middles) if middles else own_middle
     row.sort(key=wanted.__getitem__)
     from_left = _packed([(wanted[node], node.width) for node in row], width)
     from_right = _packed([(width - wanted[node], node.width) for node in reversed(row)], width)
@@ -149,16 +176,24 @@ def _place(row: list[Node], width: int, neighbours: Callable[[Node], list[Node]]
 
 
 def _packed(wishes: Sequence[tuple[float, int]], width: int) -> list[float]:
-    """The middles for wanted middles and widths. Each leaves room for those that follow."""
-    middles, first, last = [], 0.0, width + _GAP - sum(size + _GAP for _, size in wishes)
+    """Place a row's nodes from left to right without overlap, and return their middles.
+
+    `wishes` has each node's wanted middle and its width. Each leaves room for those that follow.
+    """
+    middles = []
+    left_min = 0.0
+    left_max = width + _GAP - sum(size + _GAP for _, size in wishes)
     for middle, size in wishes:
-        left = min(max(middle - size / 2, first), last)
+        left = min(max(middle - size / 2, left_min), left_max)
         middles.append(left + size / 2)
-        first, last = left + size + _GAP, last + size + _GAP
+        left_min = left + size + _GAP
+        left_max += size + _GAP
     return middles
 
 
 def _line(upper: Node, lower: Node) -> str:
-    top, end = upper.y + BOX_HEIGHT, lower.y + (0 if lower.resources else BOX_HEIGHT)
+    """Return the SVG path from the bottom of `upper` to the top of the box `lower`, or through that piece of a lane."""
+    top = upper.y + BOX_HEIGHT
+    end = lower.y if lower.resources else lower.y + BOX_HEIGHT
     bend = f"C{upper.x:.0f} {top + 22} {lower.x:.0f} {lower.y - 28} {lower.x:.0f} {lower.y - 6}"
     return f"M{upper.x:.0f} {top}{bend}V{end}"

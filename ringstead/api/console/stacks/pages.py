@@ -36,19 +36,23 @@ _TABS: Final = {"Resources": "show", "Events": "events", "Outputs": "outputs", "
 
 
 def _offers(stack: StackSummary, path: str) -> bool:
+    """Tell whether the action at this path makes sense in the stack's state. Nested and deleted stacks have none."""
     if stack.parent_id or stack.deleted_s:
         return False
     if stack.status == IN_PROGRESS:
         verbs = ["cancel"]
     elif stack.action == SUSPEND:
         verbs = ["resume"]
+    elif stack.action == RESUME and stack.status == FAILED:
+        verbs = ["update", "check", "resume"]
     else:
-        verbs = ["update", "check", "resume" if (stack.action, stack.status) == (RESUME, FAILED) else "suspend"]
+        verbs = ["update", "check", "suspend"]
     return path.rpartition("/")[2] in (*verbs, "delete")
 
 
 @routes.page("/stacks", "Stacks", cloud("stack.list"), menu=Menu("Compute", "rectangle-stack", 60))
 async def all_stacks(visit: Visit) -> Page:
+    """Return the page that lists the stacks."""
     table = Table(
         await visit.ask(ListStacks(things.scope(visit))),
         {
@@ -63,24 +67,30 @@ async def all_stacks(visit: Visit) -> Page:
         actions=_ACTIONS,
         offers=_offers,
     )
-    blocks, buttons = await with_hint(visit, table, ListStacks, "stacks"), things.list_buttons(visit, "/stacks/create")
+    blocks = await with_hint(visit, table, ListStacks, "stacks")
+    buttons = things.list_buttons(visit, "/stacks/create")
     return Page("Stacks", blocks, buttons=buttons, scripts=_SCRIPTS, styles=_STYLES)
 
 
 def _summary(stack: StackSummary) -> str:
+    """Return the stack's description, cut to one short line."""
     return textwrap.shorten(stack.description[:1000], 160, placeholder="…")
 
 
 async def _page(visit: Visit, stack: StackSummary, blocks: Sequence[Block]) -> Page:
-    key, state, crumbs = key_of(stack), state_badge(stack), [Link("Stacks", "/stacks")]
+    """Return a stack's page around the blocks of one tab: with its state, buttons, tabs, outer stacks and failure."""
+    key = key_of(stack)
+    state = state_badge(stack)
+    crumbs = [Link("Stacks", "/stacks")]
     outer = stack
     while outer.parent_id:
         outer = await visit.ask(FindStack(outer.parent_id, stack.project))
         crumbs.insert(1, things.link(outer, "/stacks/show"))
-    has_failed = stack.status == FAILED or stack.action == ROLLBACK
+    if stack.status == FAILED or stack.action == ROLLBACK:
+        blocks = [Notice(state.text.capitalize(), state.tone, [stack.reason]), *blocks]
     return Page(
         stack.name,
-        [*[Notice(state.text.capitalize(), state.tone, [stack.reason])] * has_failed, *blocks],
+        blocks,
         subtitle=(state, _summary(stack)),
         buttons=[Button(path, key) for path in _ACTIONS if _offers(stack, path)],
         crumbs=crumbs,
@@ -92,6 +102,7 @@ async def _page(visit: Visit, stack: StackSummary, blocks: Sequence[Block]) -> P
 
 @routes.page("/stacks/show", "Stack", cloud("stack.resource-list"))
 async def show(visit: Visit) -> Page:
+    """Return a stack's first tab: the graph and the list of its resources."""
     stack = await visit.ask(FindStack(*things.shown(visit)))
     resources = () if stack.deleted_s else await visit.ask(ListStackResources(stack.id, stack.project))
     return await _page(visit, stack, resource_blocks(stack, resources, visit.exact("box", "")))
@@ -99,6 +110,7 @@ async def show(visit: Visit) -> Page:
 
 @routes.page("/stacks/events", "Events", cloud("stack.event-list"))
 async def events(visit: Visit) -> Page:
+    """Return the tab with the last events of a stack and its nested stacks, newest first."""
     stack = await visit.ask(FindStack(*things.shown(visit)))
     found = await visit.ask(
         ListStackEvents(stack.id, stack.project, nested_depth=NESTING_MAX, limit=EVENTS_MAX, newest_first=True)
@@ -119,6 +131,7 @@ async def events(visit: Visit) -> Page:
 
 
 def _output(output: StackOutput, room: Room) -> Cell:
+    """Return the cell for an output: its error, a dash if it has no value, or its value."""
     if output.error:
         return Badge("error", "bad"), output.error
     if output.value is None:
@@ -127,6 +140,7 @@ def _output(output: StackOutput, room: Room) -> Cell:
 
 
 def _value(value: object, room: Room, *, copy: bool = False) -> Cell:
+    """Return the cell that shows a value as text or JSON, or a hint if it is too large for the page's `room`."""
     size = size_of(value, stop_at=_VALUE_MAX)
     if size.exceeds(_VALUE_MAX) or not room.takes(size):
         return "Too large for this page. Use `ringstead stack show`."
@@ -135,7 +149,7 @@ def _value(value: object, room: Room, *, copy: bool = False) -> Cell:
 
 @routes.page("/stacks/outputs", "Outputs", cloud("stack.show"))
 async def outputs(visit: Visit) -> Page:
-    """Outputs are read from the cloud, so the page is live only while the stack changes."""
+    """Return the tab with a stack's outputs. They are read from the cloud, so it is live only while the stack changes."""
     details = await visit.ask(ShowStack(*things.shown(visit)))
     room = Room(_PAGE_MAX)
     cells = {each.key: _output(each, room) async for each in in_turns(details.outputs)}
@@ -153,8 +167,10 @@ async def outputs(visit: Visit) -> Page:
 
 @routes.page("/stacks/parameters", "Parameters", cloud("stack.show"))
 async def parameters(visit: Visit) -> Page:
+    """Return the tab with a stack's parameters and settings."""
     details = await visit.ask(ShowStack(*things.shown(visit), resolve_outputs=False))
-    stack, values = details.stack, details.parameters
+    stack = details.stack
+    values = details.parameters
     names = sorted(name for name in values if not name.startswith("OS::"))
     room = Room(_PAGE_MAX)
     cells = {name: _value(values[name], room) for name in names}

@@ -47,6 +47,7 @@ _DRAWN_DEPENDENCIES_MAX: Final = 30_000
 
 
 def state_badge(thing: StackSummary | StackResource | stacks.StackEventRecord) -> Badge:
+    """Return the badge for the state of a stack, resource or event, such as `creating` or `update failed`."""
     if isinstance(thing, StackResource) and thing.hook:
         return Badge(f"held at {thing.hook}", "warn")
     if isinstance(thing, StackSummary) and thing.failed_resource:
@@ -64,11 +65,12 @@ def state_badge(thing: StackSummary | StackResource | stacks.StackEventRecord) -
 
 
 def _urgency(state: Badge) -> int:
+    """Return the rank of a state by its tone. The most urgent has 0."""
     return list(_ICONS).index(state.tone)
 
 
 def _link(resource: StackResource, project: str) -> Cell:
-    """Its name, which leads to its own page if it has one."""
+    """Return a resource's name, as a link to its own page if it has one."""
     if resource.nested_id:
         return Link(resource.name, "/stacks/show", {"name": resource.nested_id, "project": project}, "rectangle-stack")
     if not resource.physical_id:
@@ -76,7 +78,9 @@ def _link(resource: StackResource, project: str) -> Cell:
     if resource.type in _BUCKETS:
         return Link(resource.name, "/buckets/browse", {"bucket": resource.physical_id})
     path = "/alarms/show" if resource.type.endswith("Alarm") else _PAGES.get(resource.type)
-    return Link(resource.name, path, {"name": resource.physical_id, "project": project}) if path else resource.name
+    if path is None:
+        return resource.name
+    return Link(resource.name, path, {"name": resource.physical_id, "project": project})
 
 
 class _Box(NamedTuple):
@@ -88,10 +92,16 @@ class _Box(NamedTuple):
 
 
 def _box(node: Node, stack: StackSummary) -> _Box:
-    """A box for several shows their most urgent state, and leads to the list of them."""
-    first, states = node.resources[0], Counter(map(state_badge, node.resources))
-    kinds, worst = {each.type for each in node.resources}, min(states, key=_urgency)
-    kind = first.type.rpartition("::")[2].rpartition("/")[2] if len(kinds) == 1 else f"{len(kinds):,} types"
+    """Return what a box of the graph shows.
+
+    One for several resources has their most urgent state, and links to their list.
+    """
+    first = node.resources[0]
+    states = Counter(map(state_badge, node.resources))
+    worst = min(states, key=_urgency)
+    kinds = {each.type for each in node.resources}
+    short_type = first.type.rpartition("::")[2].rpartition("/")[2]
+    kind = short_type if len(kinds) == 1 else f"{len(kinds):,} types"
     if len(node.resources) == 1:
         return _Box(node, _link(first, stack.project), kind, worst, f"{first.name} ({first.type})")
     query = {"name": stack.id, "project": stack.project, "box": first.name}
@@ -101,7 +111,7 @@ def _box(node: Node, stack: StackSummary) -> _Box:
 
 
 def resource_blocks(stack: StackSummary, resources: Sequence[StackResource], box_of: str) -> list[Block]:
-    """The graph and the list, or only the list of those that share a box with the resource `box_of`."""
+    """Return the graph and the list of a stack's resources, or only a list of those that share a box with `box_of`."""
     if not resources or sum(len(each.requires) for each in resources) > _DRAWN_DEPENDENCIES_MAX:
         return [_table(stack, resources, "Resources")]
     graph = lay_out(resources)
@@ -114,9 +124,12 @@ def resource_blocks(stack: StackSummary, resources: Sequence[StackResource], box
 
 
 def _table(stack: StackSummary, resources: Sequence[StackResource], title: str) -> Block:
+    """Return the table of these resources, with the failed ones first."""
+
     def required(resource: StackResource) -> str:
+        names = ", ".join(sorted(resource.requires)[:_NAMES_MAX])
         more = len(resource.requires) - _NAMES_MAX
-        return ", ".join(sorted(resource.requires)[:_NAMES_MAX]) + f" and {more:,} more" * (more > 0)
+        return f"{names} and {more:,} more" if more > 0 else names
 
     return Table(
         sorted(resources, key=lambda one: (one.status != stacks.FAILED, natural(one.name))),

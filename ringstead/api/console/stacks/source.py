@@ -21,7 +21,10 @@ from scheduler.stacks.hot.references import environment_files, template_files
 
 
 def source_fields(*, is_new: bool) -> list[Field]:
-    advice = "Paste it, or choose its file above." + ("" if is_new else " Leave it empty to keep the present one.")
+    """Return a form's fields for a template, further files, parameters and an environment. A new stack needs a template."""
+    advice = "Paste it, or choose its file above."
+    if not is_new:
+        advice += " Leave it empty to keep the present one."
     return [
         Field("template_upload", "Template file", "file"),
         Field("template", "Template", "textarea", required=is_new, help=advice),
@@ -39,9 +42,8 @@ def source_fields(*, is_new: bool) -> list[Field]:
 
 async def read_source(inputs: Inputs, project: str, present_files: Iterable[str] = ()) -> StackSource:
     """Read a form's source. Uploads also replace the `present_files` of a stack. Raises Refused and ServiceError."""
-    # Not stripped: mistakes are reported by line, and the last line break may belong to a script.
-    texts = (inputs.whole(name).replace("\r\n", "\n") for name in ("template", "environment"))
-    template, environment = (text if text.lstrip("\ufeff").strip() else "" for text in texts)
+    template = _document(inputs, "template")
+    environment = _document(inputs, "environment")
     uploads = dict(zip(inputs.all("file_name"), inputs.all("file_text"), strict=False))
     source = StackSource(
         template,
@@ -55,18 +57,30 @@ async def read_source(inputs: Inputs, project: str, present_files: Iterable[str]
     return await run_parser(_with_uploads, source, uploads, list(present_files), project=project, what="the template")
 
 
+def _document(inputs: Inputs, name: str) -> str:
+    """Return a text area's content with Unix line breaks; empty if it is blank.
+
+    It is not stripped: mistakes are reported by line, and the last line break may belong to a script.
+    """
+    text = inputs.whole(name).replace("\r\n", "\n")
+    is_blank = not text.lstrip("\ufeff").strip()
+    return "" if is_blank else text
+
+
 def _with_uploads(source: StackSource, uploads: Mapping[str, str], present_files: Iterable[str]) -> StackSource:
+    """Return the source with the uploads as its files, each under the path by which the source or the stack knows it."""
     referenced = _referenced(source, uploads)
     names = set(map(basename, referenced))
+    unreferenced = [each for each in present_files if basename(each) not in names]
     keys: dict[str, str] = {}
-    for key in [*referenced, *(each for each in present_files if basename(each) not in names)]:
+    for key in [*referenced, *unreferenced]:
         if basename(key) in uploads:
             _claim(keys, key)
     return replace(source, files={keys.get(name, name): text for name, text in uploads.items()})
 
 
 def _referenced(source: StackSource, uploads: Mapping[str, str]) -> list[str]:
-    """The keys by which the source, and the uploads that it uses, refer to uploads."""
+    """Return the paths by which the source, and the uploaded templates that it uses, refer to uploads."""
     keys: dict[str, str] = {}
     documents = [
         (template_files, source.template, source.name),
@@ -80,8 +94,12 @@ def _referenced(source: StackSource, uploads: Mapping[str, str]) -> list[str]:
 
 
 def _claim(keys: dict[str, str], key: str) -> bool:
-    """Note which key an upload stands for. Returns whether that is new."""
+    """Note in `keys` that the upload with this path's base name stands for this path. Returns whether that is new.
+
+    Raises Refused if it stands for another path already.
+    """
     is_new = basename(key) not in keys
-    if (other := keys.setdefault(basename(key), key)) != key:
+    other = keys.setdefault(basename(key), key)
+    if other != key:
         raise Refused(f"One upload cannot be both {other} and {key}. Use `ringstead stack apply`.", field="uploads")
     return is_new
