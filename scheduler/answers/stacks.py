@@ -42,6 +42,7 @@ class StackSummary:
 
     @property
     def state(self) -> str:
+        """Its action and status in one word, such as `CREATE_COMPLETE`."""
         return f"{self.action}_{self.status}"
 
 
@@ -106,4 +107,5 @@ class StackResource:
 
     @property
     def state(self) -> str:
+        """Its action and status in one word, such as `CREATE_COMPLETE`."""
         return f"{self.action}_{self.status}"

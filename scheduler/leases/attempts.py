@@ -52,10 +52,12 @@ class Attempt:
 
     @property
     def is_suspect(self) -> bool:
+        """Whether so many controllers have died in this work that it must wait for its turn."""
         return self.death_count >= SUSPECT_AFTER
 
     @property
     def must_be_held(self) -> bool:
+        """Whether so many controllers have died in this work that it must stop until its owner acts."""
         return self.death_count >= HOLD_AFTER
 
     def blame(self, connection: Connection) -> None:
@@ -68,7 +70,10 @@ class Attempt:
         statements.write(connection, _EXCUSE, {"attempt_id": self.id, "named": self.lease.holder})
 
     def note_progress(self, connection: Connection) -> Attempt:
-        """Start the count again, while the work goes on. The caller has checked the lease."""
+        """Reset the count of deaths while the work goes on, and return the attempt with it.
+
+        The caller has checked the lease.
+        """
         if self.death_count:
             values = {"attempt_id": self.id, "holder": self.lease.holder, "death_count": 0}
             statements.write(connection, _UPDATE, values)
@@ -90,7 +95,8 @@ def begin(connection: Connection, lease: Lease, request: str = "", *, item: str 
     """Record an attempt at the work of a lease that the caller has just taken or checked, or at one `item` of that work."""
     attempt_id = f"{lease.kind.name}/{item or lease.key}"
     found = store.find(connection, AttemptRecord, attempt_id)
-    attempt = Attempt(attempt_id, lease, 0 if found is None else death_count(found, lease.holder, request))
+    deaths = 0 if found is None else death_count(found, lease.holder, request)
+    attempt = Attempt(attempt_id, lease, deaths)
     holder = "" if attempt.is_suspect else lease.holder
     values = {"holder": holder, "request": request, "death_count": attempt.death_count}
     if found is None:
@@ -101,10 +107,12 @@ def begin(connection: Connection, lease: Lease, request: str = "", *, item: str 
 
 
 def death_count(found: AttemptRecord, taker: str, request: str) -> int:
-    """Count the deaths with the one that the taker may have found. Pure.
+    """Return how many controllers have died in this work, with the one whose name the taker may have found. Pure.
 
-    The taker's own name is no death: it has only lost the database for a while. Its earlier process was counted at start.
+    A new `request` starts the count again. The taker's own name is no death: it has only lost the database for a while. Its
+    earlier process was counted at start.
     """
     if found.request != request:
         return 0
-    return found.death_count + (found.holder not in ("", taker))
+    has_died = found.holder not in ("", taker)
+    return found.death_count + 1 if has_died else found.death_count

@@ -35,6 +35,7 @@ def forget_ended(connection: Connection) -> None:
 
 
 def _end_leases(connection: Connection, name: str) -> int:
+    """Let all leases of the controller `name` expire now, and return their number."""
     count = 0
     for kind in LEASE_KINDS:
         ended = update(kind.table).where(kind.holder == name, kind.until > 0).values({kind.until: 0.0})

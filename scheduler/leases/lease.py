@@ -65,6 +65,7 @@ class Lease:
         return self._change(connection, "", 0.0)
 
     def _change(self, connection: Connection, holder: str, until_s: float) -> bool:
+        """Set the lease's holder and end, and lock its row. Returns False, and changes nothing, if the lease is lost."""
         values = {self.kind.holder.name: holder, self.kind.until.name: until_s, **self.parameters}
         return statements.write(connection, self.kind.change, values) == 1
 
@@ -102,7 +103,7 @@ class LeaseKind:
         self._take_own_too = raise_fence.where(self.is_free_or_own)
 
     def of(self, record: Any) -> Lease:
-        """The lease that a row shows."""
+        """Return the lease that a row shows: its present holder and fence."""
         return Lease(self, record.id, getattr(record, self.holder.name), record.fence)
 
     def take(
@@ -115,7 +116,11 @@ class LeaseKind:
         *,
         own_too: bool = False,
     ) -> bool:
-        """Take a row's lease if it is free. `own_too` is for a taker that knows that it is not working on that row."""
+        """Take a row's lease if it is free, and return whether it was.
+
+        `own_too` also takes one that the taker has itself. That is for a taker that knows that it is not working on that
+        row.
+        """
         values = {"held_id": key, "lease_now_s": now_s, self.holder.name: taker, self.until.name: now_s + length_s}
         if own_too:
             return statements.write(connection, self._take_own_too, {**values, "taker": taker}) == 1

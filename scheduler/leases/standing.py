@@ -44,11 +44,11 @@ class LeaseTools(Protocol):
 
 
 class MustBeHeld(Exception):
-    """The item's: too many controllers have died in its steps. The caller records the hold."""
+    """Too many controllers have died in an item's steps. The caller records the hold."""
 
 
 class NotNow(Exception):
-    """Nobody's: the item's turn has not come, or the lease is lost."""
+    """The step can't run now, which is nobody's fault: the item's turn has not come, or the lease is lost."""
 
 
 class StandingLease:
@@ -69,11 +69,16 @@ class StandingLease:
 
     @property
     def is_careful(self) -> bool:
+        """Whether each step is recorded as an attempt of its item, because controllers have died under this lease."""
         return self._attempt is not None and self._attempt.is_suspect
 
     async def keep(self) -> Lease | None:
-        """Renew the lease when that is due, or take it if it is free. Each taking is a new object. Raises DBAPIError."""
-        before, now_s = self.lease, trio.current_time()
+        """Renew the lease when that is due, or take it if it is free. Return it; None if another controller has it.
+
+        Each taking is a new object. Raises DBAPIError.
+        """
+        before = self.lease
+        now_s = trio.current_time()
         if before is None or now_s - self._renewed_s >= RENEW_SHARE * self._kind.length_s:
             is_calm = now_s - self._taken_s >= CALM_S
             self._attempt = await self._tools.database.transact(partial(self._renew_or_take, is_calm))
@@ -85,7 +90,9 @@ class StandingLease:
     @asynccontextmanager
     async def step(self, item: str, request: str, within_s: float = math.inf) -> AsyncIterator[None]:
         """Run one step of an item. `request` changes whenever its owner asks for something. Raises MustBeHeld, NotNow."""
-        lease, database, suspects = self.lease, self._tools.database, self._tools.suspects
+        lease = self.lease
+        database = self._tools.database
+        suspects = self._tools.suspects
         if lease is None or not self.is_careful:
             yield
             return
@@ -103,8 +110,13 @@ class StandingLease:
             await database.transact(attempt.excuse)
 
     def _renew_or_take(self, is_calm: bool, connection: Connection) -> Attempt | None:
+        """Renew the lease, or try to take it, and return its attempt; None if another controller has it.
+
+        With `is_calm`, a renewal also ends all counts of deaths under this lease.
+        """
         store.lock_name(connection, self._key)
-        kind, attempt = self._kind, self._attempt
+        kind = self._kind
+        attempt = self._attempt
         now_s = self._tools.lease_now_s(connection)
         if attempt is None or not attempt.lease.renew(connection, now_s + kind.length_s):
             return self._take(connection, now_s)
@@ -114,6 +126,7 @@ class StandingLease:
         return attempts.begin(connection, attempt.lease)
 
     def _take(self, connection: Connection, now_s: float) -> Attempt | None:
+        """Take the lease if it is free or this controller's own, and return a new attempt; otherwise None."""
         kind = self._kind
         if store.find(connection, kind.record, self._key) is None:
             store.add(connection, kind.record(self._key, "", 0.0, 0))
@@ -123,6 +136,7 @@ class StandingLease:
 
 
 def _begin(lease: Lease, item: str, request: str, connection: Connection) -> Attempt:
+    """Record and return an attempt at one item. Raises NotNow if the lease is lost."""
     if not lease.is_held(connection, shared=True):
         raise NotNow
     return attempts.begin(connection, lease, request, item=item)

@@ -42,6 +42,7 @@ class Run:
 
     @property
     def turn_s(self) -> float:
+        """How long this suspect runs before the next one starts beside it. That grows with its deaths."""
         return TURNS_S[min(self.attempt.death_count - SUSPECT_AFTER, len(TURNS_S) - 1)]
 
 
@@ -95,6 +96,7 @@ class Suspects:
             self._unsuspected.add(run)
 
     def _wait_s(self, run: Run) -> float:
+        """Return how long a suspect still waits for its turn: infinity unless it is next, and 0 or less if it may start."""
         if self._waiting[0] is not run:
             return math.inf
         if self._current is None:
@@ -102,6 +104,7 @@ class Suspects:
         return self._current_since_s + max(run.turn_s, self._current.turn_s) - trio.current_time()
 
     async def _begin_turn(self, run: Run, database: Database) -> None:
+        """Make this suspect the current one, and record that a death now counts against it instead of the previous one."""
         previous = self._current
         self._leave(run)
         self._current = run
@@ -117,6 +120,7 @@ class Suspects:
         await database.transact(move_blame)
 
     def _leave(self, run: Run) -> None:
+        """End a run's turn or its wait for one, and wake the suspects that wait."""
         if run is self._current:
             self._current = None
         elif run in self._waiting:

@@ -12,10 +12,24 @@ from typing import Final
 
 from scheduler.records.mapping.json_fields import JsonFields
 
-INIT, CREATE, UPDATE, DELETE, ROLLBACK = "INIT", "CREATE", "UPDATE", "DELETE", "ROLLBACK"
-CHECK, SUSPEND, RESUME, SIGNAL = "CHECK", "SUSPEND", "RESUME", "SIGNAL"
-"""Actions, as the Orchestration API names them."""
-IN_PROGRESS, COMPLETE, FAILED = "IN_PROGRESS", "COMPLETE", "FAILED"
+# Actions, as the Orchestration API names them.
+INIT = "INIT"
+CREATE = "CREATE"
+UPDATE = "UPDATE"
+DELETE = "DELETE"
+ROLLBACK = "ROLLBACK"
+CHECK = "CHECK"
+SUSPEND = "SUSPEND"
+RESUME = "RESUME"
+SIGNAL = "SIGNAL"
+
+# The statuses of an action.
+IN_PROGRESS = "IN_PROGRESS"
+COMPLETE = "COMPLETE"
+FAILED = "FAILED"
+
+STATE_CHANGED: Final = "state changed"
+"""The reason of a resource's status that has no other, as in Heat. Stored events are recognized by it."""
 STACK_TYPE: Final = "OS::Heat::Stack"
 """The type in a stack's own events, and the `kind` of a nested template."""
 

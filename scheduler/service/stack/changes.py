@@ -209,7 +209,10 @@ async def _operate(
 
 
 def _check_updatable(stack: StackRecord, revision: int | None) -> None:
-    """Raise unless the stack can take an update: it is not suspended, being deleted or resumed, or beyond `revision`."""
+    """Raise WrongStateForThis or Busy if the stack can't take an update now.
+
+    It can't while it is suspended, while it is being deleted or resumed, or if it is no longer at `revision`.
+    """
     if stack.action == SUSPEND:
         raise WrongStateForThis(f"{_state_text(stack)}; resume it first")
     if stack.action in (DELETE, RESUME):

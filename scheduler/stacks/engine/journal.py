@@ -29,6 +29,7 @@ from scheduler.records.applications.stacks import (
     COMPLETE,
     CREATE,
     IN_PROGRESS,
+    STATE_CHANGED,
     UPDATE,
     StackEventRecord,
     StackRecord,
@@ -64,7 +65,7 @@ class _Batch:
 
 
 def renew_lease(tools: Tools, held: StackRecord, connection: Connection) -> StackRecord | None:
-    """Lock the stack, renew its lease, and return it. None if another controller or another operation has taken over.
+    """Renew a stack's lease, and return its locked row. None if another controller or another operation has taken over.
 
     A new operation does not take the lease away: its holder first waits for the requests that it has in flight.
     """
@@ -129,7 +130,7 @@ class Journal:
         self._pending_batch().states[node.id] = node.state
         self._batch.columns.setdefault(node.id, {})
 
-    def set_status(self, node: Node, action: str, status: str, reason: str = "state changed") -> None:
+    def set_status(self, node: Node, action: str, status: str, reason: str = STATE_CHANGED) -> None:
         """Give a node a new action and status, with an event."""
         now_s = self._tools.now_s()
         self.set_columns(node, action=action, status=status, reason=plain(reason), updated_s=now_s)

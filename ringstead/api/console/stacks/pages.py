@@ -17,7 +17,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.stacks.resources import resource_blocks, state_badge
 from ringstead_common.loop_turns import in_turns
 from scheduler.answers.stacks import StackOutput, StackSummary
-from scheduler.records.applications.stacks import FAILED, IN_PROGRESS, RESUME, ROLLBACK, SUSPEND
+from scheduler.records.applications.stacks import FAILED, IN_PROGRESS, RESUME, ROLLBACK, STATE_CHANGED, SUSPEND
 from scheduler.requests.stacks import FindStack, ListStackEvents, ListStackResources, ListStacks, ShowStack
 from scheduler.stacks.hot.limits import NESTING_MAX
 from scheduler.stacks.hot.sizes import Room, Size, size_of
@@ -120,7 +120,7 @@ async def events(visit: Visit) -> Page:
         {
             "Resource": lambda one: one.path or f"Stack {one.stack_name}",
             "State": state_badge,
-            "Reason": lambda one: "" if one.reason == "state changed" else one.reason,
+            "Reason": lambda one: "" if one.reason == STATE_CHANGED else one.reason,
             "Time": lambda one: Time(one.time_s),
         },
         title=f"The last {EVENTS_MAX:,} events" if len(found) == EVENTS_MAX else "",
