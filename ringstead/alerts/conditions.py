@@ -72,8 +72,10 @@ def of_controller_failover(previous: str, time_s: float, now_s: float) -> list[F
 
 
 def _condition(finding: Finding, delay_s: float) -> Condition:
+    """Return a health finding as a condition, with its level and how long it must last before it alerts."""
     least = Level.FEWER_COPIES if finding.kind in _ERRORS else Level.ATTENTION
-    level, hold_s = Level.FAILING if finding.is_outage else max(least, finding.level), delay_s
+    level = Level.FAILING if finding.is_outage else max(least, finding.level)
+    hold_s = delay_s
     if finding.kind in _EVENTS:
         hold_s = 0.0
     elif finding.kind in _MAINTENANCE:

@@ -47,6 +47,7 @@ class Observer:
             return Observation([condition], lambda _: False, outage=text)
 
     async def _observe(self, delay_s: float) -> Observation:
+        """Survey the cluster, and return its conditions, with which of them could be checked at all."""
         health, now_s = await survey_cluster(self._config, self._store), self._store.now_us() / 1e6
         findings, unknown = list(health.findings), {CONTROLLER_FAILOVER, STORAGE_FILLING}
         away = [one for one in health.machines.members if one.number in health.machines.hosts.maintenance]

@@ -302,6 +302,7 @@ class AlertSender:
         await self._record_since(own)
 
     def _why_no_heartbeat(self) -> str:
+        """Return why the heartbeat must not vouch for the cluster now; empty if it may."""
         if self._is_alone:
             return "the store takes no writes"
         if self._outage:

@@ -67,6 +67,7 @@ async def store_addresses(
 
 
 async def _attempt(node: Node, changes: Mapping[str, str]) -> list[Member]:
+    """Connect to the cluster's disks, try once to store the new addresses, and return the members that moved."""
     follower = RingFollower(node.proxy())
     cluster = _cluster(node, follower, changes)
     async with trio.open_nursery() as nursery:
@@ -80,6 +81,10 @@ async def _attempt(node: Node, changes: Mapping[str, str]) -> list[Member]:
 
 
 async def _store(node: Node, changes: Mapping[str, str], follower: RingFollower, cluster: Cluster) -> list[Member]:
+    """Write the new addresses and their ring into the cluster's record, and return the members that moved.
+
+    It first checks that each other node answers at its new address, and that this one no longer runs at its old one.
+    """
     registry, ring_file = Registry(ObjectStore(cluster)), node.directory.ring_file
     await follower.catch_up((cluster,), lambda: sources_of(cluster.replicas))
     if node.first_record_file.exists():  # the first node has never run
@@ -122,6 +127,7 @@ def _cluster(node: Node, follower: RingFollower, changes: Mapping[str, str]) -> 
 
 
 def _too_few_text(cluster: Cluster, changes: Mapping[str, str], error: StoreError) -> str:
+    """Return why the record can't be changed, and what to do, judging by which nodes are silent."""
     silent = sorted({one.device.node for one in cluster.replicas.values() if not one.reachable})
     if expected := [new for old, new in changes.items() if old in silent or new in silent]:
         return f"no disk answers at {', '.join(expected)} yet; run the same command there, or start that node"

@@ -163,6 +163,7 @@ class Agent:
             nursery.start_soon(self._repeat, self._follow_controllers, 2 * FOLLOW_S)
 
     async def _follow_record(self) -> None:
+        """Read the cluster's record, follow moved nodes, and advance a change of the ring that is under way."""
         record = await self._registry.read()
         await self._find_moved(record)
         self._note_own_entry(record)
@@ -177,6 +178,7 @@ class Agent:
             await self._follow_hosts()
 
     async def _follow_hosts(self) -> None:
+        """Exchange the list of hosts with the store, and pass it to this node's files, cluster address and boot server."""
         hosts = await self._registry.enter_host(self._node.member, is_host=self._node.settings.config.run_compute)
         assert self._record is not None
         nodes, ports = hosts.all_endpoints(self._record)
@@ -203,6 +205,7 @@ class Agent:
         self.knows_controllers.set()
 
     async def _repeat(self, follow: Callable[[], Awaitable[None]], interval_s: float = FOLLOW_S) -> None:
+        """Call `follow` again and again. An error is logged once, until it changes or a call succeeds."""
         logged = ""
         while True:
             try:
@@ -237,6 +240,7 @@ class Agent:
             write_private(self._node.left_file, "This node was taken out of its cluster.\n")
 
     async def _next_step(self, record: Record) -> None:
+        """Approve the next ring of the rollout if that is due, or end the rollout if no step is left."""
         rings, rollout = self._follower.rings, record.rollout
         if rollout is None or rings[0].epoch < record.epoch:
             return
@@ -361,15 +365,21 @@ class Agent:
         check_kept(member, disks, lambda device: memory.of(device).uuids)
 
     def _report(self, silent: Mapping[str, int], cloud_without: list[str] | None = None) -> protocol.Report:
+        """Return this node's report for `ringstead status`. The services in `silent` are not asked."""
+
         def status(service: str) -> Mapping[str, Any]:
             return {} if service in silent else self._status(service)
 
         open_disks = [disk.name for disk in self._node.member.disks if status(f"storage-{disk.name}").get("devices")]
         daemons = status("daemons").get("daemons", {})
-        replicator, bodies = daemons.get("replicator", {}).get("statistics", {}), BodyCounts.of_daemons(daemons)
+        replicator = daemons.get("replicator", {}).get("statistics", {})
+        bodies = BodyCounts.of_daemons(daemons)
         controller = self._node.runs_controller
-        run_dir, can_ask = self._node.directory.run_dir, controller and "controller" not in silent
-        cloud = None if cloud_without is None else cloud_news(run_dir, cloud_without) if can_ask else {}
+        run_dir = self._node.directory.run_dir
+        can_ask = controller and "controller" not in silent
+        cloud = None
+        if cloud_without is not None:
+            cloud = cloud_news(run_dir, cloud_without) if can_ask else {}
         ring = controller_news(run_dir) if can_ask and (cloud is None or cloud.get("active")) else None
         if ring is None and self._node.settings.config.run_compute:
             ring = host_news([self._node.compute().data_dir])

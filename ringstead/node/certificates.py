@@ -70,6 +70,7 @@ class Authority:
         return ec.derive_private_key((int.from_bytes(digest) >> 1) + 1, ec.SECP256R1())  # below the curve's order
 
     def _issue(self, key: ec.EllipticCurvePrivateKey, names: Iterable[str], valid: tuple[datetime, datetime]) -> str:
+        """Return a server certificate for these names and this key, followed by the private key, in PEM."""
         builder = (
             self._builder(_name("Ringstead node"), key, valid, authority=False)
             .add_extension(x509.SubjectAlternativeName(map(_general_name, dict.fromkeys(names))), critical=False)

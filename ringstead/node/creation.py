@@ -176,6 +176,7 @@ def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[
 
 
 def _convertible_ring(directory: DataDirectory) -> Ring:
+    """Return the ring of a cluster of `ringstead up`. Raises RingsteadError unless that can become a node now."""
     generations = load_generations(directory.ring_file)
     interrupted = (directory.path / "node.first").exists()
     if is_copy(directory.key_file):
@@ -219,8 +220,12 @@ def _settings_of_up(directory: DataDirectory) -> dict[str, Any]:
 
 
 def _settings(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
+    """Return a new node's settings: the request's over the inherited ones, with defaults for folder, address and port."""
     address = ipaddress.ip_address(request.place.address)
-    listen = str(address) if address.is_loopback else "::" if address.version == 6 else "0.0.0.0"
+    if address.is_loopback:
+        listen = str(address)
+    else:
+        listen = "::" if address.version == 6 else "0.0.0.0"
     document = merged({"state_dir": str(default_state(request.file)), "listen": listen}, inherited, request.document)
     settings = settings_of(request.file, document)
     if "api_port" not in document:
@@ -230,6 +235,7 @@ def _settings(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
 
 
 def _check(request: Request, inherited: Mapping[str, Any], *, keeps: bool = False) -> NodeSettings:
+    """Check that a node can be created here, with its state folder, disks and ports, and return its settings."""
     _check_no_node(request.file)
     settings = _settings(request, inherited)
     state = settings.config.state_dir
@@ -244,6 +250,7 @@ def _check(request: Request, inherited: Mapping[str, Any], *, keeps: bool = Fals
 
 
 def _check_host(settings: NodeSettings, place: Place, *, keeps: bool = False) -> HostCheck | None:
+    """Check that this machine can be a compute host, and return what was found; None if it is not to be one."""
     if not settings.config.run_compute:
         return None
     if (port := compute_port(place.port)) in (settings.config.port, settings.config.api_port):
@@ -296,6 +303,7 @@ def _write_first_record(node: Node, record: Record) -> list[Token]:
 
 
 def _finish(node: Node, request: Request, empty_disks: Sequence[Path], host: HostCheck | None) -> None:
+    """Write a new node's files, attach its empty disks, and hand all of that over to the node's user."""
     if host is not None:
         host.make_folder()
         request.on_host(host)

@@ -76,6 +76,7 @@ class Drill:
         return lost[0]
 
     async def _ask(self, member: Member, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Send a request on a member's open stream, and return its answer. Raises RingsteadError."""
         try:
             with trio.fail_after(ANSWER_S_MAX):
                 await protocol.send(self._streams[member], request)
@@ -126,6 +127,7 @@ async def take_part(node: Node, turn: trio.Lock, stream: trio.SSLStream[trio.Soc
 
 
 async def _be_cut_off(node: Node, stream: trio.SSLStream[trio.SocketStream]) -> None:
+    """Take part in a drill: receive its order on the stream, and block those addresses until it ends."""
     from ringstead.node.network_calls import network_agent
     from scheduler.libvirt.calls.networks import ListPlugged
     from scheduler.libvirt.calls.node_network import CutOff

@@ -138,6 +138,7 @@ def _device_uuid(path: Path) -> str:
 
 
 def _host(node: Node, mounts: Sequence[disks.Mount]) -> OwnHost | None:
+    """Return this node's identity as a host, its storage folders and its definitions; None if it has no identity."""
     from scheduler.drivers.hypervisor import HypervisorError  # most nodes never need these
     from scheduler.drivers.storage import StorageKind
     from scheduler.libvirt.agent.files import read_record

@@ -35,6 +35,7 @@ async def take_rings(node: Node, member: Member) -> None:
 
 @asynccontextmanager
 async def _connected(node: Node, member: Member) -> AsyncIterator[DeviceClient | None]:
+    """Try each of the member's disks once, and give a client of one that is connected; None if none is."""
     key_file = node.directory.key_file
     key, context = load_wire_key(key_file), client_context(key_file)
     clients = [

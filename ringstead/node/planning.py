@@ -110,6 +110,7 @@ def is_due(members: Sequence[Member], rings: Sequence[Ring]) -> bool:
 
 
 def _design(members: Sequence[Member], replicas: int, rings: Sequence[Ring]) -> Design:
+    """Return the design of a ring for these members' disks. Raises RingsteadError if too few are left for its replicas."""
     disks = [device for member in members for device in member.devices()]
     usable = sum(disk.weight > 0 for disk in disks)
     ring = next(iter(rings_with_shares(rings, disks)), rings[0])  # an undo goes back to that ring's replica count

@@ -162,6 +162,10 @@ async def ask_reports(
 async def _ask(
     address: str, port: int, context: ssl.SSLContext, pin: bytes | None, request: Mapping[str, Any]
 ) -> dict[str, Any]:
+    """Send one request to a node's agent over TLS, and return its answer. Raises RingsteadError.
+
+    With a `pin`, nothing is sent unless the agent's certificate matches it.
+    """
     where = tcp_address(address, port)
     try:
         with trio.fail_after(CONNECT_TIMEOUT_S) as scope:

@@ -166,6 +166,7 @@ def _specs(node: Node, shape: Shape) -> list[ServiceSpec]:
 
 
 def _host_spec(node: Node, service: str) -> ServiceSpec:
+    """Return how the supervisor runs one of a host's services. The node can be ready without it."""
     command = (
         sys.executable,
         "-m",
@@ -209,6 +210,7 @@ class _Running:
             nursery.cancel_scope.cancel()
 
     async def _announce(self, stop: Stop) -> None:
+        """Once the services are up, write the credentials and report that the node is ready; later, that it stops."""
         node = self._node
         await self._supervisor.started.wait()
         if stop.asked:
@@ -248,6 +250,7 @@ class _Running:
         first_user_file(node).unlink(missing_ok=True)
 
     async def _follow(self, stop: Stop) -> None:
+        """Adopt changes of the node's disks, assignment and cluster address. Stop the node when it has left the cluster."""
         await self._supervisor.started.wait()
         left_file = self._node.left_file
         seen: list[bytes] = []
@@ -268,6 +271,7 @@ class _Running:
         stop.set()
 
     async def _restart_controller(self, _: Mapping[str, Any]) -> Answer:
+        """Read the controller's settings again, restart it, and answer whether one runs, or why it does not start."""
         await self._supervisor.started.wait()
         async with self._changing:
             await self._adopt(self._node.refreshed().with_controller_reread(), restart=True)

@@ -44,6 +44,7 @@ async def _explained(operation: Operation, request: Mapping[str, Any]) -> Answer
 
 
 async def _names(identity: Identity, kind: str) -> Iterable[str]:
+    """Return the names of all users, projects or other things of this kind. Raises Refused for an unknown kind."""
     store = identity.store
     match kind:
         case "user":

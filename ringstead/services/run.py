@@ -109,6 +109,7 @@ def _load_others() -> None:
 
 
 def _load_node() -> None:
+    """Import the code of a node's services and build their tables, so that the processes forked later share them."""
     _load_others()
     import ringstead.api.service
     import ringstead.node.agent

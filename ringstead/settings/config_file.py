@@ -102,6 +102,7 @@ def render(config: ServiceConfig, *, base: Path | None = None, defaults: bool = 
 
 
 def _read(path: Path) -> str:
+    """Return the text of a settings file. Raises ConfigError if it is unreadable, too long, or no text."""
     try:
         with path.open("rb") as file:
             content = file.read(CONFIG_FILE_BYTES_MAX + 1)
@@ -160,6 +161,7 @@ _EXPECTED: dict[Any, str] = {
 
 
 def _check_limits(value: Any, field: dataclasses.Field[Any], where: str) -> None:
+    """Raise ConfigError unless the value meets the field's choices, bounds and check. `where` begins the message."""
     minimum, maximum, choices, check = (field.metadata[key] for key in ("minimum", "maximum", "choices", "check"))
     if choices and value not in choices:
         raise ConfigError(f"{where}: {value!r} is not one of {', '.join(choices)}")

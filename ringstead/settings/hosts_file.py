@@ -63,6 +63,7 @@ def read_proxies(path: Path) -> tuple[tuple[str, int], ...]:
 
 
 def _address(path: Path, name: str, address: object) -> str:
+    """Check a host's address from the file, and return it; a socket's path is made absolute. Raises ConfigError."""
     if not address or not isinstance(address, str):
         raise ConfigError(f'{path}: {name}: expected "IP:PORT" or "unix:PATH", got {address!r}')
     if address.startswith(_UNIX):

@@ -61,6 +61,7 @@ class MasterKeyFile:
         return master_id(key)
 
     def _read(self) -> str:
+        """Return the file's text; empty if it is missing. Raises KeysUnavailable, also if others may read it."""
         try:
             with self.path.open("rb") as file:
                 mode = os.fstat(file.fileno()).st_mode
@@ -76,6 +77,7 @@ class MasterKeyFile:
         return plain_utf8(content).decode("utf-8", "replace")
 
     def _parse(self, text: str) -> list[bytes]:
+        """Return the keys in the file's text, one for each line that is no comment. Raises KeysUnavailable."""
         keys = []
         for number, line in enumerate(text.splitlines(), 1):
             digits = line.partition("#")[0].strip()

@@ -54,6 +54,7 @@ class AddressKeeper:
                 await self._run_lease()
 
     async def _run_lease(self) -> None:
+        """Compete for the cluster's address until cancelled. If its port can't be used, note that, wait, and return."""
         from ringstead.node.cluster_address.lease import AddressLease
 
         try:

@@ -134,6 +134,7 @@ class AddressLease:
                 self._changed.set()
 
     async def _follow_lease(self) -> None:
+        """Keep the address on this machine in step with the lease, and announce it in the first rounds after gaining it."""
         renewal_count = 0
         while True:
             self._changed = trio.Event()
@@ -144,6 +145,7 @@ class AddressLease:
                 await self._changed.wait()
 
     async def _set_up(self, until_s: float, *, announce: bool = False) -> None:
+        """Have the network agent hold the address until this time, or drop it for 0. A failure is kept as the obstacle."""
         if until_s:
             self._leases.gates = {self.address: until_s}
         try:

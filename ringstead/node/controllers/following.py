@@ -59,6 +59,7 @@ class ControllerFollower:
 
 
 def _entry_of(settings: NodeSettings) -> ControllerEntry:
+    """Return what this node tells the others about its controller, with digests of the settings that should agree."""
     digests = {
         f"{service}.{name}": hashlib.sha256(repr(value).encode()).hexdigest()[:8]
         for service in ("api", "controller")

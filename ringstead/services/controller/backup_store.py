@@ -48,6 +48,10 @@ class StoreBackups:
 
     @asynccontextmanager
     async def _object(self, name: str, *, create: bool = True) -> AsyncIterator[ObjectName]:
+        """Give the store's name for a backup's object, creating the container if asked. The store's errors become TryAgain.
+
+        Raises Refused while a node is not upgraded.
+        """
         for replica in self._store.cluster.replicas.values():
             if replica.client.connected and replica.client.version < ROUTES[GetNewest].since:
                 raise Refused(

@@ -48,6 +48,7 @@ class ConsoleProxy:
         await trio.serve_listeners(self._connection, listeners)
 
     async def _connection(self, stream: trio.SocketStream) -> None:
+        """Serve one connection as a WebSocket, unless there are too many. Its errors are only logged."""
         if self._connections >= CONNECTIONS_MAX:
             return
         self._connections += 1
@@ -64,6 +65,7 @@ class ConsoleProxy:
             self._connections -= 1
 
     async def _serve(self, request: WebSocketRequest) -> None:
+        """Open the console that the request's token stands for, and relay it. Refuse a wrong path or token."""
         path, _, query = request.path.partition("?")
         if path != PATH:
             await _refuse(request, 404, f"consoles are at {PATH}?token=TOKEN")

@@ -150,6 +150,7 @@ def server_families(servers: Sequence[ServerStats], controller: str) -> list[Fam
 
 
 def _load_families(noun: str, loads: Iterable[tuple[Mapping[str, str], Load | None, Totals | None]]) -> list[Family]:
+    """Return the metrics of memory use and the counters for these loads, named `ringstead_NOUN_…`."""
     memory = Family(f"ringstead_{noun}_memory_used_bytes", "Memory in use.", GAUGE)
     counters = {field: Family(f"ringstead_{noun}_{name}", text, COUNTER) for field, name, text in _COUNTERS}
     for labels, load, totals in loads:

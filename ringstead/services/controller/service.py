@@ -334,6 +334,7 @@ async def _job_statuses(tools: Tools, _message: object) -> Answer:
 
 
 def _open_database(config: ControllerConfig, is_urgent: bool = False) -> Engine:
+    """Open the controller's database, and for SQLite try to reclaim space; with `is_urgent`, only if that is quick."""
     try:
         engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"), one_connection=True)
     except SchedulerError as error:

@@ -52,6 +52,7 @@ class DaemonControl:
             task_status.started()
 
     async def _keep_running(self, daemon: Daemon) -> None:
+        """Run a daemon for ever. When it ends or fails, it is restarted after a pause; failures are counted."""
         policy = RestartPolicy()
         while True:
             began_s = trio.current_time()

@@ -67,6 +67,7 @@ def write_figures(folder: Path, name: str, statuses: Sequence[LinkStatus], now_u
 
 
 def _remote_families(statuses: Sequence[LinkStatus], now_us: int) -> list[Family]:
+    """Return the metrics of replication, summed up for each remote."""
     backlog = Family("ringstead_remote_backlog", "Changes and existing objects that wait for the remote.", GAUGE)
     oldest = Family("ringstead_remote_oldest_seconds", "The age of the oldest waiting or failed item.", GAUGE)
     failed = Family("ringstead_remote_failed_keys", "Keys that could not be copied.", GAUGE)
@@ -84,6 +85,7 @@ def _remote_families(statuses: Sequence[LinkStatus], now_us: int) -> list[Family
 
 
 def _link_families(statuses: Sequence[LinkStatus], now_us: int) -> list[Family]:
+    """Return the metrics of replication for each link."""
     backlog = Family("ringstead_link_backlog", "Changes and existing objects that wait for the target.", GAUGE)
     oldest = Family("ringstead_link_oldest_seconds", "The age of the oldest waiting or failed item.", GAUGE)
     failed = Family("ringstead_link_failed_keys", "Keys that could not be copied.", GAUGE)

@@ -147,6 +147,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
 
 
 def _make_daemons(config: DaemonsConfig, peers: Peers, generations: Generations, store: ObjectStore) -> list[Daemon]:
+    """Return all background daemons that this node runs. A copy of a cluster leaves some out."""
     daemons = make_store_daemons(
         peers,
         store,
@@ -224,6 +225,7 @@ def _settings_of(config: DaemonsConfig) -> DaemonSettings:
 
 
 def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon]:
+    """Return the daemons that send buckets' events and write their inventory reports."""
     events = Notifier(store.events.targets, load_cluster_key(config.cluster_key_file))
     notifier = QueueWorker(
         events,

@@ -131,6 +131,7 @@ class DeviceControl:
         self._say(name, device)
 
     def _is_gone(self, device: Device) -> bool:
+        """Return whether the device's directory is no longer the one that was first seen for it, as after an unmount."""
         try:
             place = _place_of(device.path)
         except OSError:  # a disk that fails, which is for the fence
@@ -143,7 +144,9 @@ class DeviceControl:
         return place != self._places[device]
 
     def _say(self, name: str, device: Device) -> None:
-        before, self._filling[name] = self._filling.get(name, ""), device.filling
+        """Log when a device becomes fenced or full, takes writes again, or turns out to be an old copy."""
+        before = self._filling.get(name, "")
+        self._filling[name] = device.filling
         if device.filling != before and is_old_copy(device.filling):
             log.warning("a device is of an older state than other nodes remember", device=name)
         state = f"fenced: {device.fenced}" if device.fenced else device.statistics().full and "full"
@@ -278,6 +281,7 @@ class DeviceControl:
             raise RingsteadError(f"{path} is empty, and on another file system than before: its disk is not mounted")
 
     async def _open(self, name: str) -> Device:
+        """Open a closed device again, and serve it. Raises RingsteadError, and notes the failure."""
         try:
             self._check_mounted(name)
             device = await trio.to_thread.run_sync(self._open_device, name)

@@ -53,6 +53,7 @@ def _formats_here(config: StorageConfig) -> list[int]:
 
 
 def _formats_elsewhere(config: StorageConfig) -> list[int]:
+    """Return the data formats of a sample of other nodes' devices; none if there are no others, or none answers."""
     node = config.listen.rpartition(":")[0].strip("[]") or config.node
     # The devices of `ringstead up` are all here, and its processes need not load the ring. A copy reaches no other node.
     if (config.listen and node.startswith("127.")) or is_copy(config.cluster_key_file):
@@ -69,6 +70,7 @@ def _formats_elsewhere(config: StorageConfig) -> list[int]:
 
 
 async def _ask(config: StorageConfig, devices: Sequence[Device]) -> list[int]:
+    """Connect to these devices at once, and return the data format of each that answers in time."""
     from storage_node.wire.client import DeviceClient
 
     key, context = load_wire_key(config.cluster_key_file), client_context(config.cluster_key_file)

@@ -219,6 +219,7 @@ class _Following:
     async def _follow(
         self, server: StorageServer, devices: dict[str, Device], listeners: _Listeners, turn: trio.Lock
     ) -> None:
+        """Close the devices that no ring has any more, and open those that are new."""
         try:
             wanted = self.addresses()
         except ConfigError as error:
@@ -246,6 +247,7 @@ class _Following:
     async def _open(
         self, name: str, address: Address, server: StorageServer, devices: dict[str, Device], listeners: _Listeners
     ) -> None:
+        """Open a new device, serve it, and listen at its address. Failures are logged, not raised."""
         try:
             device = await trio.to_thread.run_sync(open_device, self._config, name)
         except RingsteadError as error:
@@ -289,6 +291,7 @@ class _Following:
         return list(by_node.values())
 
     async def _fetch(self, files: RingFiles, address: str, name: str) -> None:
+        """Fetch the ring files from another node's device, and adopt them. A refusal is only logged."""
         from ring.generations import TooManyMoves
         from ring.moves import MoveStateError
         from ring.ring import RingFileError

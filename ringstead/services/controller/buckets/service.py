@@ -63,6 +63,7 @@ class StoreBuckets:
     async def __call__(
         self, request: Request[A], user: str, is_admin: bool, check_lease: Confirm = trio.lowlevel.checkpoint
     ) -> A:
+        """Run one request as this user, and return its answer. Raises ServiceError."""
         from ringstead.services.controller.buckets import client, keys, lifetime
 
         handlers: dict[type, Callable[[client.Client, Any], Awaitable[Any]]] = {
