@@ -39,7 +39,8 @@ def kind_of(url: str) -> ActionKind:
         if re.fullmatch(kind.value, url, re.ASCII):
             return kind
     if url.startswith("mailto:"):
-        raise RequestError(f"{short(url[7:])!r} is not a mail address; write one like ops@example.org, in ASCII")
+        address = url.removeprefix("mailto:")
+        raise RequestError(f"{short(address)!r} is not a mail address; write one like ops@example.org, in ASCII")
     raise RequestError(
         f"the action {short(_origin(url))!r} is not supported; use a scaling policy's signal_url, https://HOST/PATH, "
         "mailto:ADDRESS, log:// or trust+heat://"

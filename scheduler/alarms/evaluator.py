@@ -311,7 +311,9 @@ class Evaluator:
         if not self._lease.is_careful:
             return True
         for alarm in alarms:
-            if not await self._attempt(alarm, partial(self._controller.request, partial(self._rehearse, alarm))):
+            rehearse = partial(self._rehearse, alarm)
+            had_turn = await self._attempt(alarm, partial(self._controller.request, rehearse))
+            if not had_turn:
                 return False
         return True
 

@@ -75,7 +75,9 @@ class _EventIndex:
         """Yield the events that match the alarm's rule and time constraints, and came since it has been watching."""
         is_open = cache(lambda second: is_within(alarm.time_constraints, second))
         for event in self._candidates(alarm):
-            if event.time_s >= alarm.watching_s and matches(alarm.rule, event) and is_open(int(event.time_s)):
+            if event.time_s < alarm.watching_s:
+                continue
+            if matches(alarm.rule, event) and is_open(int(event.time_s)):
                 yield event
 
     def _candidates(self, alarm: AlarmRecord) -> list[Event]:

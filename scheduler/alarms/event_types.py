@@ -111,7 +111,9 @@ def needs_format_5(pattern: str) -> bool:
 
 def matches(rule: AlarmRule, event: Event) -> bool:
     """Return whether the event is of the rule's type, and meets all of its conditions."""
-    return covers(rule.event_type, event.type) and all(_meets_condition(each, event) for each in rule.query)
+    if not covers(rule.event_type, event.type):
+        return False
+    return all(_meets_condition(each, event) for each in rule.query)
 
 
 def _meets_condition(condition: Mapping[str, str], event: Event) -> bool:

@@ -63,7 +63,8 @@ def take_events(
     for key, server in servers.items():
         old_state = cursor.server_states.get(key, "building")
         if old_state != states[key]:
-            events.append(Event(STATE_CHANGE, server.project, now_s, _server_traits(server) | {"old_state": old_state}))
+            traits = _server_traits(server) | {"old_state": old_state}
+            events.append(Event(STATE_CHANGE, server.project, now_s, traits))
 
     image_events, image_marks = _image_changes(connection, image_projects, cursor.server_states)
     events += image_events

@@ -35,7 +35,8 @@ class _ProjectServers:
         """By query: the ids of the servers that it selects."""
         self._earlier_selections: Mapping[str, set[str]] = previous._selections if previous else {}
         before = previous._by_id if previous else {}
-        self._changed = {key for key in before.keys() | by_id.keys() if before.get(key) is not by_id.get(key)}
+        all_ids = before.keys() | by_id.keys()
+        self._changed = {key for key in all_ids if before.get(key) is not by_id.get(key)}
         self._resource = cache(lambda key: as_resource(by_id[key]))
 
     async def watched_by(self, rule: AlarmRule) -> list[ServerRecord]:
@@ -98,7 +99,8 @@ class Observer:
     def _read_anew(self, rule: AlarmRule, server: ServerRecord) -> Reading:
         """Compute a server's values from the monitor's samples. Without a fresh sample, the newest period is a gap."""
         histories = self._controller.monitor.servers
-        periods = histories.recent(server, METERS[rule.metric].field, rule.granularity, rule.evaluation_periods)
+        field = METERS[rule.metric].field
+        periods = histories.recent(server, field, rule.granularity, rule.evaluation_periods)
         is_fresh = histories.of_server(server)[0] is not None
         return reading(rule, server, periods if is_fresh else [*periods[:-1], []], self._now_s)
 

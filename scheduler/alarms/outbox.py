@@ -196,7 +196,9 @@ class Outbox:
         """
         store.find(connection, AlarmRecord, message.alarm_id, lock=True)
         if problem and message.attempts < len(PAUSES_S):
-            store.change(connection, AlarmMessageRecord, message.id, due_s=self._now_s() + PAUSES_S[message.attempts])
+            due_s = self._now_s() + PAUSES_S[message.attempts]
+            store.change(connection, AlarmMessageRecord, message.id, due_s=due_s)
             set_result(connection, message, f"will be tried again: {problem}")
         elif store.remove(connection, AlarmMessageRecord, message.id):
-            set_result(connection, message, f"failed {message.attempts + 1} times: {problem}" if problem else "sent")
+            result = f"failed {message.attempts + 1} times: {problem}" if problem else "sent"
+            set_result(connection, message, result)

@@ -165,7 +165,8 @@ def _settings_after(
         raise RequestError("images can be watched once an operator has run `ringstead upgrade finish`")
     old_server = old.get("rule", {}).get("resource_id")
     if rule.get("resource_id") not in (None, old_server):
-        rule["resource_id"] = references.mentioned(connection, ServerRecord, rule["resource_id"], request.project).id
+        server = references.mentioned(connection, ServerRecord, rule["resource_id"], request.project)
+        rule["resource_id"] = server.id
     for key in ACTION_LISTS.values():
         for url in settings[key]:
             if url not in old.get(key, ()):
@@ -254,9 +255,11 @@ def _mentioned_names(connection: Connection, alarms: Sequence[AlarmRecord]) -> d
         if alarm.type == EVENT:
             mentioned.update(str(condition["value"]) for condition in alarm.rule.query)
     names: dict[str, dict[str, str]] = defaultdict(dict)
-    for server in store.find_all(connection, ServerRecord, [each for each in mentioned if each.isprintable()]):
+    possible_ids = [each for each in mentioned if each.isprintable()]
+    for server in store.find_all(connection, ServerRecord, possible_ids):
         names[server.project][server.id] = displayed(server)
-    for pool in store.find_all(connection, MemberPoolRecord, sorted({alarm.rule.pool_id for alarm in alarms})):
+    pool_ids = sorted({alarm.rule.pool_id for alarm in alarms})
+    for pool in store.find_all(connection, MemberPoolRecord, pool_ids):
         balancer = store.find(connection, BalancerRecord, pool.balancer_id)
         if balancer is not None:
             names[balancer.project][pool.id] = "/".join(filter(None, (displayed(balancer), pool.name)))
@@ -302,9 +305,11 @@ async def list_alarm_history(request: ListAlarmHistory, context: Context) -> tup
     """Return an alarm's history, newest first."""
 
     def read(connection: Connection) -> list[AlarmHistoryRecord]:
-        return store.all_of(connection, AlarmHistoryRecord, alarm_id=_find(context, connection, request).id)
+        alarm = _find(context, connection, request)
+        return store.all_of(connection, AlarmHistoryRecord, alarm_id=alarm.id)
 
-    return tuple(sorted(await context.read(read), key=lambda entry: -entry.number))
+    entries = await context.read(read)
+    return tuple(sorted(entries, key=lambda entry: -entry.number))
 
 
 @handles(SearchServers)

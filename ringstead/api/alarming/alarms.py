@@ -121,7 +121,8 @@ async def create_alarm(call: Call) -> Response:
         request = CreateAlarm(body.text("name"), project, _settings(body), body.text("state", ""), any_name=True)
         alarm = await call.ask(request)
     location = f"{call.url}/alarming/v2/alarms/{alarm.id}"
-    return json_response(_view(await _find(call, alarm.id)), 201, {"location": location})
+    details = await _find(call, alarm.id)
+    return json_response(_view(details), 201, {"location": location})
 
 
 @routes.get("/alarms/{alarm}", Rule.READER)

@@ -74,7 +74,8 @@ def _as_shown(field: str, value: Any) -> Any:
     if not field.endswith("timestamp"):
         return value
     try:
-        return parse_time(str(value)).astimezone(UTC).replace(tzinfo=None).isoformat(timespec="microseconds")
+        in_utc = parse_time(str(value)).astimezone(UTC)
+        return in_utc.replace(tzinfo=None).isoformat(timespec="microseconds")
     except (ValueError, OverflowError):
         raise ApiError(400, f"{field} must be a time like 2026-12-17T08:00:00") from None
 

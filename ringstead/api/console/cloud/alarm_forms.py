@@ -112,15 +112,15 @@ def _entered_common_settings(visit: Visit) -> dict[str, Any]:
 
 def _new_form(*fields: Field, intro: str = "", **settings: Any) -> Form:
     """Return the form for a new alarm: its name, its rule's `fields`, and the common fields with these default settings."""
-    return Form(
-        [things.new_id_field(), things.name_field(), *fields, *_common_fields(settings)], intro, submit="Create"
-    )
+    all_fields = [things.new_id_field(), things.name_field(), *fields, *_common_fields(settings)]
+    return Form(all_fields, intro, submit="Create")
 
 
 async def _create(visit: Visit, kind: str, rule: Mapping[str, Any]) -> Done:
     """Create an alarm of this type and rule, with the form's name and common settings, and go to its page."""
     settings = {"type": kind, "rule": rule, **_entered_common_settings(visit)}
-    made = await visit.ask(CreateAlarm(visit.text("new_name"), visit.project, settings, id=visit.text("id", "")))
+    request = CreateAlarm(visit.text("new_name"), visit.project, settings, id=visit.text("id", ""))
+    made = await visit.ask(request)
     return Done(f"Created alarm {made.name}", go=url("/alarms/show", things.key_of(made)))
 
 
@@ -197,13 +197,10 @@ async def edit(visit: Visit) -> Done:
     """Save the edit form. What it does not show of the alarm stays."""
     details = await visit.ask(ShowAlarm(*things.target(visit)))
     old = details.record.rule
-    rule = (
-        _entered_threshold_rule(visit, old)
-        if old.metric
-        else {**old, "event_type": visit.text("event_type", "") or None}
-    )
-    request = UpdateAlarm(
-        *things.target(visit), {"rule": rule, **_entered_common_settings(visit)}, new_name=visit.text("new_name")
-    )
-    saved = await visit.ask(request)
+    if old.metric:
+        rule = _entered_threshold_rule(visit, old)
+    else:
+        rule = {**old, "event_type": visit.text("event_type", "") or None}
+    settings = {"rule": rule, **_entered_common_settings(visit)}
+    saved = await visit.ask(UpdateAlarm(*things.target(visit), settings, new_name=visit.text("new_name")))
     return Done(f"Saved alarm {saved.name}")
