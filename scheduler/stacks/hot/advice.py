@@ -127,7 +127,7 @@ def type_advice(name: str, known: Iterable[str]) -> str:
     return "`openstack orchestration resource type list` shows the types, and an environment can add others"
 
 
-def lacked(schema: Schema, name: str, *, is_attribute: bool = False) -> str:
+def unsupported_message(schema: Schema, name: str, *, is_attribute: bool = False) -> str:
     """Return the message for a property or attribute that only Heat's type has, else an empty string.
 
     The name of a property within another one is its keys, joined by dots.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, NamedTuple
 
-from scheduler.stacks.hot.advice import lacked
+from scheduler.stacks.hot.advice import unsupported_message
 from scheduler.stacks.hot.definition import Definition, Resolver
 from scheduler.stacks.hot.errors import (
     BadCall,
@@ -108,7 +108,7 @@ class Evaluation:
         at = ("outputs", name, "value")
         holds = self.holds(body, ("outputs", name))
         if isinstance(holds, Unknown):
-            self._possible(node, at, holds)
+            self._evaluate_uncertain(node, at, holds)
             return holds
         # An output may be any map, so no type reveals a misspelt function.
         key = next(iter(node)) if isinstance(node, dict) and len(node) == 1 else ""
@@ -233,14 +233,14 @@ class Evaluation:
             index = 1 if holds else 2
             return self._walk(arguments[index], (*at, index))
         result = Unknown(holds.resource)
-        first = self._possible(arguments[1], (*at, 1), result)
-        second = self._possible(arguments[2], (*at, 2), result)
+        first = self._evaluate_uncertain(arguments[1], (*at, 1), result)
+        second = self._evaluate_uncertain(arguments[2], (*at, 2), result)
         if first == second and repr(first) == repr(second):  # 1 equals True
             return first
         may_omit = any(each is _OMITTED or type(each) is _MaybeOmitted for each in (first, second))
         return _MaybeOmitted(result) if may_omit else result
 
-    def _possible(self, node: Any, at: Path, fallback: Unknown) -> Any:
+    def _evaluate_uncertain(self, node: Any, at: Path, fallback: Unknown) -> Any:
         """Evaluate a branch that may never be used, and return `fallback` if that fails.
 
         Only a wrong name or size is raised, because it is a mistake for certain.
@@ -314,7 +314,7 @@ class Evaluation:
         name, *path = positional(arguments, 1)
         schema = self._resource(name, path, at).schema
         if path and not schema.has_attribute(expect(str, path[0])):
-            if advice := lacked(schema, path[0], is_attribute=True):
+            if advice := unsupported_message(schema, path[0], is_attribute=True):
                 raise BadName(advice)
             raise BadCall(f"{name} has no attribute {brief(path[0])}; {suggestion(path[0], schema.attributes)}")
         if not all(isinstance(key, str | int) for key in known(path)):

@@ -47,13 +47,13 @@ class Pattern:
     def matches(self, text: str, meter: Meter) -> bool:
         """Whether the pattern matches the whole text. Raises TooLarge if that takes too long."""
         try:
-            return len(text) in _ends(self._parts, {0}, text, meter)
+            return len(text) in _end_positions(self._parts, {0}, text, meter)
         except TooLarge:
             raise TooLarge("allowed_pattern takes too long on this value; simplify the pattern") from None
 
     def occurs_in(self, text: str, meter: Meter) -> bool:
         """Whether it matches any part of the text. Raises TooLarge."""
-        return bool(_ends(self._parts, set(range(len(text) + 1)), text, meter))
+        return bool(_end_positions(self._parts, set(range(len(text) + 1)), text, meter))
 
 
 def _unpickled(text: str) -> Pattern:
@@ -62,7 +62,7 @@ def _unpickled(text: str) -> Pattern:
 
 
 def _prepare(parsed: Any, flags: int, meter: Meter, depth: int) -> _Parts:
-    """Turn the parse tree of `re` into the parts that `_ends` matches. Raises ValueError for what is not supported."""
+    """Turn the parse tree of `re` into parts for `_end_positions`. Raises ValueError for what is not supported."""
     if depth > DEPTH_MAX:
         raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
     parts: _Parts = []
@@ -94,7 +94,7 @@ def _prepare(parsed: Any, flags: int, meter: Meter, depth: int) -> _Parts:
     return parts
 
 
-def _ends(parts: _Parts, starts: set[int], text: str, meter: Meter) -> set[int]:
+def _end_positions(parts: _Parts, starts: set[int], text: str, meter: Meter) -> set[int]:
     """Return every position in the text at which a match of `parts` can end, if it begins at one of `starts`."""
     meter.spend(NODE_BYTES + len(starts))
     for part in parts:
@@ -105,9 +105,13 @@ def _ends(parts: _Parts, starts: set[int], text: str, meter: Meter) -> set[int]:
             case "one", compiled:
                 starts = {found.end() for at in starts if (found := compiled.match(text, at))}
             case "any", branches:
-                starts = {at for each in branches for at in _ends(each, starts, text, meter)}
+                starts = {at for each in branches for at in _end_positions(each, starts, text, meter)}
             case "look", inner, back, wanted:
-                starts = {at for at in starts if bool(at >= back and _ends(inner, {at - back}, text, meter)) == wanted}
+                starts = {
+                    at
+                    for at in starts
+                    if bool(at >= back and _end_positions(inner, {at - back}, text, meter)) == wanted
+                }
             case "repeat", inner, least, most:
                 count = 0
                 reached = set[int]()
@@ -115,6 +119,6 @@ def _ends(parts: _Parts, starts: set[int], text: str, meter: Meter) -> set[int]:
                     if count >= least:
                         reached |= starts
                     count = count + 1
-                    starts = _ends(inner, starts, text, meter) - reached
+                    starts = _end_positions(inner, starts, text, meter) - reached
                 starts = reached
     return starts

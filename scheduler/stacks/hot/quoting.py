@@ -61,7 +61,7 @@ class Quoted(NamedTuple):
 
 
 @dataclass(eq=False, slots=True)
-class _Bare:
+class _Unquoted:
     """A value without quotes that would not turn back into its `text`. It stands at `start:end` of its file.
 
     aliases   the places that refer to it
@@ -71,7 +71,7 @@ class _Bare:
     start: int
     end: int
     is_text: bool = False
-    aliases: list[_Bare] = field(default_factory=list)
+    aliases: list[_Unquoted] = field(default_factory=list)
 
 
 class _Span(NamedTuple):
@@ -83,7 +83,7 @@ class _Span(NamedTuple):
 
 
 class _File(Reader):
-    """A file that is read to find its values without quotes. Its `data` has a `_Bare` for each of them.
+    """A file that is read to find its values without quotes. Its `data` has an `_Unquoted` for each of them.
 
     A file that can't be read has no data: binding reports it.
     """
@@ -91,7 +91,7 @@ class _File(Reader):
     def __init__(self, name: str, text: str, meter: Meter) -> None:
         self.name = name
         self.text = text
-        self.bare: list[_Bare] = []
+        self.unquoted: list[_Unquoted] = []
         self.data: dict[str, Any] = {}
         self._spans: dict[str, list[_Span]] = {}
         """The places of the strings that may be templates, by their values."""
@@ -107,7 +107,7 @@ class _File(Reader):
         if text.lstrip().startswith("{"):
             with suppress(json.JSONDecodeError):
                 return self._read_json(text, meter)
-            self.bare.clear()
+            self.unquoted.clear()
         super().__init__(text, meter)
         return self.document()
 
@@ -120,7 +120,7 @@ class _File(Reader):
         fractions = (each for each in numbers if not each[1].lstrip("-").isdigit())
 
         def fraction(written: str) -> Any:
-            return self._noted(written, float(written), next(fractions).end())
+            return self._unquoted_or_value(written, float(written), next(fractions).end())
 
         data = metered_json(text, json.JSONDecoder(parse_float=fraction), Meter(meter.limit_bytes))
         meter.weigh(data)
@@ -154,15 +154,15 @@ class _File(Reader):
         return self._embedded[template]
 
     def scalar(self, event: Any) -> Any:
-        """Return the value of a scalar without quotes, or a `_Bare` if that value would lose its spelling."""
+        """Return the value of a scalar without quotes, or an `_Unquoted` if that value would lose its spelling."""
         value = plain_value(event.value)
-        return value if event.tag else self._noted(event.value, value, event.end_mark.index)
+        return value if event.tag else self._unquoted_or_value(event.value, value, event.end_mark.index)
 
     def alias(self, event: Any, value: Any) -> Any:
-        """Return the value of an alias. An alias of a `_Bare` gets one of its own, because only one of them may be text."""
-        if not isinstance(value, _Bare):
+        """Return the value of an alias. That of an `_Unquoted` gets one of its own, because only one may be text."""
+        if not isinstance(value, _Unquoted):
             return value
-        repeated = _Bare(value.text, self._offset + event.start_mark.index, self._offset + event.end_mark.index)
+        repeated = _Unquoted(value.text, self._offset + event.start_mark.index, self._offset + event.end_mark.index)
         value.aliases.append(repeated)
         return repeated
 
@@ -170,18 +170,18 @@ class _File(Reader):
         """Accept every key that appears twice. They are left to binding, which compares the real values."""
         return True
 
-    def _noted(self, written: str, value: Any, end: int) -> Any:
-        """Return `value` if it turns back into the text `written`. Else record and return a `_Bare` that ends at `end`."""
+    def _unquoted_or_value(self, written: str, value: Any, end: int) -> Any:
+        """Return `value` if it turns back into `written`. Else record and return an `_Unquoted` that ends at `end`."""
         end += self._offset
         if value is None or str(value) == written or not self.text.endswith(written, 0, end):
             return value
-        self.bare.append(_Bare(written, end - len(written), end))
-        return self.bare[-1]
+        self.unquoted.append(_Unquoted(written, end - len(written), end))
+        return self.unquoted[-1]
 
     def with_quotes(self) -> str:
         """Return the text with quotes around the values that are marked. An alias is spelt out if it differs."""
-        edited = [each for each in self.bare if each.is_text]
-        for anchor in paced(self.bare):
+        edited = [each for each in self.unquoted if each.is_text]
+        for anchor in paced(self.unquoted):
             edited += [each for each in anchor.aliases if each.is_text != anchor.is_text]
         edits = [(each.start, each.end, f'"{each.text}"' if each.is_text else each.text) for each in edited]
         for old, inner in paced(self._embedded.items()):
@@ -224,7 +224,7 @@ def _as_string(written: str, value: str) -> str:
 def with_quotes(source: StackSource, types: Mapping[str, Schema], stored: Collection[str] = ()) -> Quoted:
     """Quote what is declared as text, except in the files that are named in `stored`. Raises TemplateError."""
     checked_chars(source)
-    search = _Search(source, types)
+    search = _TextMarker(source, types)
     try:
         search.run()
     except TooLarge:
@@ -244,10 +244,10 @@ def with_quotes(source: StackSource, types: Mapping[str, Schema], stored: Collec
     return Quoted(quoted, tuple(_differences_from_heat(search, stored)))
 
 
-def _differences_from_heat(search: _Search, stored: Collection[str]) -> Iterator[str]:
+def _differences_from_heat(search: _TextMarker, stored: Collection[str]) -> Iterator[str]:
     """Warn if `true` is kept in a source that seems to expect the `True` that Heat makes of it."""
     for file in (search.root, *search.files.values(), *search.environments):
-        kept = (each for each in file.bare if each.is_text and each.text in ("true", "false"))
+        kept = (each for each in file.unquoted if each.is_text and each.text in ("true", "false"))
         first = next(kept, None)
         if file.name in stored or first is None:
             continue
@@ -281,8 +281,8 @@ def _as_yaml_reads(value: object) -> object:
     return str(plain_value(value)) if isinstance(value, str) else value
 
 
-class _Search:
-    """Marks the bare values of a source that are meant as text. It skips whatever is malformed."""
+class _TextMarker:
+    """Marks the unquoted values of a source that are meant as text. It skips whatever is malformed."""
 
     def __init__(self, source: StackSource, types: Mapping[str, Schema]) -> None:
         self.source = source
@@ -376,9 +376,9 @@ class _Search:
         self._mark(Property("map", fields=fields), written)
 
     def _mark(self, declared: Property, node: object) -> None:
-        """Mark the bare values within a node that its property declares as text, also in the branches of `if`."""
+        """Mark the unquoted values within a node that its property declares as text, also in the branches of `if`."""
         self._work.spend(NODE_BYTES)
-        if isinstance(node, _Bare):
+        if isinstance(node, _Unquoted):
             # A single value stands for a list of one in a parameter.
             node.is_text |= (declared.items or declared).type == "string"
         elif isinstance(node, list):
@@ -417,7 +417,7 @@ class _Search:
             for each in loops.values():
                 inserted += _list(each)
         for each in inserted:
-            if isinstance(each, _Bare) and each.text not in ("true", "false"):
+            if isinstance(each, _Unquoted) and each.text not in ("true", "false"):
                 each.is_text = True
         for each in node.values() if isinstance(node, dict) else node:
             self._arguments(each)

@@ -6,7 +6,7 @@ from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from scheduler.stacks.hot.advice import lacked
+from scheduler.stacks.hot.advice import unsupported_message
 from scheduler.stacks.hot.definition import Definition, Evaluated
 from scheduler.stacks.hot.errors import BadName, Path, TooLarge, UnknownName, as_list, as_text, prefixed, unknown
 from scheduler.stacks.hot.evaluation import Evaluation, Read
@@ -56,7 +56,7 @@ def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Eva
         properties = check_fields(schema.properties, given, (*at, "properties"), require=is_own)
     except UnknownName as error:
         keys = [key for key in error.path[len(at) + 1 :] if isinstance(key, str)]
-        if advice := lacked(schema, ".".join(keys)):
+        if advice := unsupported_message(schema, ".".join(keys)):
             error.args = (advice,)
             error.meant = ""
         raise
@@ -129,7 +129,7 @@ def sample_members(schema: Schema, values: Evaluated) -> tuple[Mapping[str, Memb
     if members:
         first = next(iter(members))
         return {first: members[first]}, len(members)
-    body = _without(values.properties.get("index_var"), values.properties[schema.member_property])
+    body = _unknown_where(values.properties.get("index_var"), values.properties[schema.member_property])
     if not isinstance(body, dict) or not isinstance(body.get("type"), str):
         return {}, 0
     member = Member(body["type"], body.get("properties") or {}, body.get("metadata") or {})
@@ -150,12 +150,12 @@ def member_attribute(group: Schema, path: Path) -> Path | None:
     return path[1:] if path[0] in ("attributes", "outputs", "outputs_list") else None
 
 
-def _without(placeholder: object, value: Any) -> Any:
+def _unknown_where(placeholder: object, value: Any) -> Any:
     """Return a copy of a value in which each string that contains the placeholder is `Unknown`."""
     if isinstance(value, dict):
-        return {key: _without(placeholder, each) for key, each in value.items()}
+        return {key: _unknown_where(placeholder, each) for key, each in value.items()}
     if isinstance(value, list):
-        return [_without(placeholder, each) for each in value]
+        return [_unknown_where(placeholder, each) for each in value]
     has_placeholder = isinstance(value, str) and isinstance(placeholder, str) and placeholder in value
     return UNKNOWN if has_placeholder else value
 

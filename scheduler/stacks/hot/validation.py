@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from scheduler.stacks.hot.advice import lacked
+from scheduler.stacks.hot.advice import unsupported_message
 from scheduler.stacks.hot.constraints import FORMATS, format_problem
 from scheduler.stacks.hot.environment import MASK
 from scheduler.stacks.hot.errors import BadCall, Path, TemplateError, TooLarge, character_advice, unknown
@@ -133,7 +133,7 @@ def _check_member_attributes(scope: Scope[Any], reads: list[Read]) -> None:
         if not isinstance(name, str) or member.schema.has_attribute(name):
             continue
         error: BadProperty = unknown("attribute", name, [*member.schema.attributes, *group.attributes], *read.at)
-        if advice := lacked(member.schema, name, is_attribute=True):
+        if advice := unsupported_message(member.schema, name, is_attribute=True):
             error = BadProperty(advice, *read.at)
         if times or not scope.is_off(read.resource):
             raise scope.error(error)

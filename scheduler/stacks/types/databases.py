@@ -147,7 +147,7 @@ class Instance(ResourceType):
         size_bytes = (given["size"] or 0) * GIB
         if old is not None:
             details = await _details(old)
-            if details and (refusal := _shrinking(details.record, old.properties, given)):
+            if details and (refusal := _refusal_to_shrink(details.record, old.properties, given)):
                 raise BadProperty(refusal, "size")
             return Demand()
         stores = await preview.ask(ListDatastores())
@@ -206,7 +206,7 @@ class Instance(ResourceType):
             id=step.id,
         )
         await step.ask(request)
-        details = await _settled(step)
+        details = await _idle_instance(step)
         if details.record.fault:  # it has data, but does not run or lacks its users
             raise ResourceFailed(details.record.fault)
         if given["restore_point"]:
@@ -216,8 +216,8 @@ class Instance(ResourceType):
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
         """Apply the changes to databases, users, name, flavor and size, and wait until they have ended."""
         given = step.properties
-        record = (await _settled(step)).record
-        if not step.is_rollback and (refusal := _shrinking(record, old, given)):
+        record = (await _idle_instance(step)).record
+        if not step.is_rollback and (refusal := _refusal_to_shrink(record, old, given)):
             raise ResourceFailed(refusal)
         if changed & {"databases", "users"}:
             await _change_contents(step, old)
@@ -226,7 +226,7 @@ class Instance(ResourceType):
             await step.ask(UpdateDatabase(step.id, step.project, name, any_name=True))
         if changed & {"flavor", "size"}:
             await _resize(step)
-        return _outcome(step, await _settled(step))
+        return _outcome(step, await _idle_instance(step))
 
     async def delete(self, step: Step) -> None:
         """Delete the instance, and wait until it is gone."""
@@ -280,7 +280,7 @@ async def _details(resource: Resource) -> DatabaseDetails | None:
     return next(iter(await resource.ask(ListDatabases(resource.project, resource.id))), None)
 
 
-async def _settled(step: Step) -> DatabaseDetails:
+async def _idle_instance(step: Step) -> DatabaseDetails:
     """Wait until the instance's last change has ended, and return it. Raises ResourceFailed if its creation has failed."""
 
     async def poll() -> DatabaseDetails | None:
@@ -293,7 +293,7 @@ async def _settled(step: Step) -> DatabaseDetails:
     return details
 
 
-def _shrinking(record: DatabaseRecord, old: Values, new: Values) -> str:
+def _refusal_to_shrink(record: DatabaseRecord, old: Values, new: Values) -> str:
     """Return a refusal if the template lowers the size below the disk's, else an empty string.
 
     A disk that has grown outside the stack just stays larger.
@@ -314,11 +314,11 @@ async def _resize(step: Step) -> None:
         new_size_bytes = size_bytes if details.record.size_bytes < size_bytes else 0
         return new_flavor_id, new_size_bytes
 
-    change = lacking(await _settled(step))
+    change = lacking(await _idle_instance(step))
     if not any(change):
         return
     await step.ask(ResizeDatabase(step.id, step.project, *change))
-    details = await _settled(step)
+    details = await _idle_instance(step)
     if any(lacking(details)):
         raise ResourceFailed(details.record.fault or "it was resized outside the stack meanwhile")
 

@@ -171,7 +171,7 @@ async def or_none(work: Awaitable[T]) -> T | None:
     return None
 
 
-async def ask_patiently(step: Step, request: Request[T], cause: type[Exception]) -> T:
+async def ask_with_retries(step: Step, request: Request[T], cause: type[Exception]) -> T:
     """Send a request, and repeat it for up to PATIENCE_S while it is refused with an error of the class `cause`."""
     deadline_s = step.now_s() + PATIENCE_S
 
@@ -186,7 +186,7 @@ async def ask_patiently(step: Step, request: Request[T], cause: type[Exception])
     return await step.until(attempt)
 
 
-async def finish(cloud: Cloud, task_id: int | None) -> None:
+async def wait_for_task(cloud: Cloud, task_id: int | None) -> None:
     """Wait until the task has succeeded, if there is one. Raises ResourceFailed."""
     while task_id:
         task = await cloud.ask(WaitForTask(task_id, TASK_WAIT_S, cloud.project))
@@ -196,10 +196,10 @@ async def finish(cloud: Cloud, task_id: int | None) -> None:
             return
 
 
-async def run(cloud: Cloud, request: Request[Any]) -> None:
+async def run_task(cloud: Cloud, request: Request[Any]) -> None:
     """Send a request, and wait for its task. Raises ResourceFailed."""
     answer = await cloud.ask(request)
-    await finish(cloud, answer.task_id)
+    await wait_for_task(cloud, answer.task_id)
 
 
 def differences(wanted: Values, actual: Values) -> dict[str, str]:

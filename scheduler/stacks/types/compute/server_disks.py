@@ -28,7 +28,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unk
 from scheduler.stacks.resource_type import Cloud, Resource, ResourceFailed, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, entries, known
-from scheduler.stacks.types.lookups import ask_patiently, finish, or_none, resolve, run
+from scheduler.stacks.types.lookups import ask_with_retries, or_none, resolve, run_task, wait_for_task
 from scheduler.transactions.references import IdInUse
 
 OLDER = "block_device_mapping"
@@ -150,7 +150,7 @@ async def _build_and_bring_volumes(step: Step, wanted: NewServer) -> None:
         await steps.attach(step, each.volume, step.id, each.delete_with_server)
     server = await steps.idle_server(step, step.id)
     if server.record.state is ServerState.STOPPED:
-        await run(step, SwitchServer(step.id, step.project, PowerAction.START))
+        await run_task(step, SwitchServer(step.id, step.project, PowerAction.START))
 
 
 async def _move_to_zone(step: Step, volume_id: str, zone: str) -> None:
@@ -158,7 +158,7 @@ async def _move_to_zone(step: Step, volume_id: str, zone: str) -> None:
     volume = await steps.idle_volume(step, volume_id)
     is_movable = not (volume.record.zone or volume.server or volume.record.sr_id == RING_SR)
     if is_movable and zone_label(volume.zone) != zone_label(zone):
-        await run(step, MoveVolume(volume_id, step.project, zone=zone))
+        await run_task(step, MoveVolume(volume_id, step.project, zone=zone))
 
 
 async def _create(step: Step, wanted: NewServer) -> None:
@@ -166,8 +166,8 @@ async def _create(step: Step, wanted: NewServer) -> None:
 
     A rollback uses the id again. That is refused until the controller has seen the old VM leave its pool.
     """
-    answer = await ask_patiently(step, CreateServer(wanted), IdInUse)
-    await finish(step, answer.task_id)
+    answer = await ask_with_retries(step, CreateServer(wanted), IdInUse)
+    await wait_for_task(step, answer.task_id)
 
 
 def released(resource: Resource) -> list[BlockDevice]:
@@ -199,8 +199,8 @@ async def release(step: Step, successor: Values) -> None:
     await step.save(released=noted, handed_over=sorted(wanted))
     if gives_root:
         if server and server.record.state is ServerState.ACTIVE:  # so that the guest writes its caches to the volume
-            await run(step, SwitchServer(step.id, step.project, PowerAction.SHUT_DOWN, or_hard=True))
-        await run(step, DeleteServer(step.id, step.project, keep_volumes=tuple(each.volume for each in held)))
+            await run_task(step, SwitchServer(step.id, step.project, PowerAction.SHUT_DOWN, or_hard=True))
+        await run_task(step, DeleteServer(step.id, step.project, keep_volumes=tuple(each.volume for each in held)))
     for each in leaving:
         await steps.detach(step, each.volume, step.id)
 
@@ -210,7 +210,7 @@ def protected(resource: Resource) -> tuple[str, ...]:
     return tuple(filter(resource.is_protected, resource.data.get("borrowed", ())))
 
 
-async def doomed(resource: Resource) -> list[VolumeRecord]:
+async def volumes_to_delete(resource: Resource) -> list[VolumeRecord]:
     """Return the volumes that are deleted with the server: attached ones, and released ones that no other server has got."""
     server = await or_none(steps.show_server(resource, resource.id))
     held = server.volumes if server else ()
@@ -229,8 +229,8 @@ async def delete(step: Step) -> None:
     has_predecessor = step.predecessor_id and step.predecessor_id == step.data.get("predecessor")
     is_undone = step.is_rollback or has_predecessor or not step.data.get("is_built")
     kept = tuple(step.data.get("borrowed", ())) if is_undone else protected(step)
-    volumes = await doomed(step)
-    await or_none(run(step, DeleteServer(step.id, step.project, keep_volumes=kept)))
+    volumes = await volumes_to_delete(step)
+    await or_none(run_task(step, DeleteServer(step.id, step.project, keep_volumes=kept)))
     for volume in volumes:
         if volume.id in kept:
             continue

@@ -32,7 +32,7 @@ from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
 from scheduler.stacks.types.compute.steps import entries, idle_server, known
-from scheduler.stacks.types.lookups import find, or_none, resolve, run
+from scheduler.stacks.types.lookups import find, or_none, resolve, run_task
 from scheduler.stacks.types.network.ports import EXTRA_PROPERTIES, PORT, new_port, port_draft, with_extras
 
 FIELDS: Final = {
@@ -227,7 +227,7 @@ async def prepare(step: Step) -> list[Nic]:
     nics = _with_ports(step, asked, existing)
     wanted = {nic.port: nic.tag for nic in nics}
     wanted_links = {(nic.floating, nic.port) for nic in nics}
-    await _unpoint(step, step.data.get("floating", {}).items() - wanted_links)
+    await _disassociate(step, step.data.get("floating", {}).items() - wanted_links)
     for key, port in existing.items():
         if key not in wanted or wanted[key] != tags.get(key):
             await _remove(step, port, delete=key in own and key not in wanted)
@@ -257,17 +257,17 @@ async def converge(step: Step) -> None:
     present = {each.record.id for each in await step.ask(ListPorts(step.project, step.id))}
     for nic in nics:
         if nic.port not in present:
-            await run(step, AddCard(step.id, step.project, NewNic("", port=nic.port, tag=nic.tag)))
-    await point_floating_ips(step)
+            await run_task(step, AddCard(step.id, step.project, NewNic("", port=nic.port, tag=nic.tag)))
+    await associate_floating_ips(step)
 
 
-async def point_floating_ips(step: Step) -> None:
+async def associate_floating_ips(step: Step) -> None:
     """Associate each floating IP with the port that `prepare` has saved for it."""
     for floating_id, port_id in step.data["floating"].items():
         await step.ask(UpdateFloatingIp(floating_id, step.project, port_id))
 
 
-async def _unpoint(step: Step, links: Iterable[tuple[str, str]]) -> None:
+async def _disassociate(step: Step, links: Iterable[tuple[str, str]]) -> None:
     """Disassociate floating IPs, given as pairs of a floating IP and a port. One that leads elsewhere by now stays."""
     for floating_id, port_id in sorted(links):
         found = await step.ask(ListFloatingIps(step.project, floating_id))
@@ -278,7 +278,7 @@ async def _unpoint(step: Step, links: Iterable[tuple[str, str]]) -> None:
 async def _remove(step: Step, port: PortDetails, *, delete: bool) -> None:
     """Unplug a port if this server has it. With `delete`, also delete the port."""
     if port.record.server_id == step.id:
-        await run(step, RemoveCard(step.id, step.project, port.record.id))
+        await run_task(step, RemoveCard(step.id, step.project, port.record.id))
     if delete:
         await or_none(step.ask(DeletePort(port.record.id, step.project)))
 
@@ -289,7 +289,7 @@ async def release(step: Step, successor: Values) -> None:
     links = step.data.get("floating", {})
     taken = {(nic.floating, links[nic.floating]) for nic in nics if nic.floating in links}
     if taken:
-        await _unpoint(step, taken)
+        await _disassociate(step, taken)
         await step.save(floating=dict(sorted(links.items() - taken)))
     await or_none(idle_server(step, step.id))
     macs = {nic.extra.get("mac_address", "").lower() for nic in nics}
@@ -305,7 +305,7 @@ async def delete(step: Step) -> None:
 
     An own port that another server has taken stays.
     """
-    await _unpoint(step, step.data.get("floating", {}).items())
+    await _disassociate(step, step.data.get("floating", {}).items())
     ports = await _ports(step, step.data.get("own_ports", ()))
     for port in ports.values():
         await _remove(step, port, delete=not port.record.server_id)

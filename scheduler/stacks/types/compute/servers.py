@@ -33,7 +33,7 @@ from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Reso
 from scheduler.stacks.types.compute import server_disks, server_nics, steps
 from scheduler.stacks.types.compute.server_schema import ATTRIBUTES, PROPERTIES, attributes_of
 from scheduler.stacks.types.compute.steps import entries, idle_server, known, metadata_of, show_server
-from scheduler.stacks.types.lookups import UUID, differences, find, or_none, resolve, run, shown_name
+from scheduler.stacks.types.lookups import UUID, differences, find, or_none, resolve, run_task, shown_name
 
 _OWN: Final = ("port", "floating_ip", "volume_id")
 _WITHOUT_DISK: Final = (ServerState.BUILDING, ServerState.ERROR, ServerState.DELETING)
@@ -133,12 +133,12 @@ class Server(ResourceType):
 
     async def data_at_risk(self, resource: Resource) -> str:
         """Describe the volumes that would be deleted with the server. Empty if there are none."""
-        volumes = await server_disks.doomed(resource)
+        volumes = await server_disks.volumes_to_delete(resource)
         return " and ".join(steps.volume_text(each) for each in volumes if each.state is not VolumeState.CREATING)
 
     async def deleted_along(self, resource: Resource) -> Collection[str]:
         """Return the ids of the volumes that would be deleted with the server."""
-        return [each.id for each in await server_disks.doomed(resource)]
+        return [each.id for each in await server_disks.volumes_to_delete(resource)]
 
     async def create(self, step: Step) -> Outcome:
         """Build the server with its ports and volumes. Existing volumes are noted first, so that undoing it keeps them."""
@@ -159,11 +159,11 @@ class Server(ResourceType):
             await step.ask(SetServer(step.id, step.project, labels=labels))
         name = given["name"] or step.default_name
         if "name" in changed and shown_name(server) != name:
-            await run(step, RenameServer(step.id, step.project, name, any_name=True))
+            await run_task(step, RenameServer(step.id, step.project, name, any_name=True))
         if "flavor" in changed:
             flavor = await find(step, "nova.flavor", given["flavor"])
             if not server.has_flavor(flavor):
-                await run(step, ResizeServer(step.id, step.project, flavor.id, or_hard=True))
+                await run_task(step, ResizeServer(step.id, step.project, flavor.id, or_hard=True))
         if "networks" in changed:
             await server_nics.converge(step)
         await _rebuild(step, server, changed)
@@ -205,7 +205,7 @@ class Server(ResourceType):
         # Nothing can be unplugged from a lost server.
         if server and server.record.state is ServerState.ERROR and step.deletion_policy != "Retain":
             kept = tuple(each.volume for each in await server_disks.block_devices(step, successor))
-            await run(step, DeleteServer(step.id, step.project, keep_volumes=kept + server_disks.protected(step)))
+            await run_task(step, DeleteServer(step.id, step.project, keep_volumes=kept + server_disks.protected(step)))
         await server_disks.release(step, successor)
         if not server_nics.is_automatic(successor):
             await server_nics.release(step, successor)
@@ -219,7 +219,7 @@ class Server(ResourceType):
             return
         if has_released_boot_volume:
             await _build(step, devices)
-            await _switch(step, PowerAction.START)
+            await _switch_power(step, PowerAction.START)
         for each in devices:
             await steps.attach(step, each.volume, step.id, each.delete_with_server)
         if not server_nics.is_automatic(step.properties):
@@ -227,10 +227,10 @@ class Server(ResourceType):
         await step.save(released=[], backup_number=step.data.get("backup_number", 0) + 1)
 
     async def suspend(self, step: Step) -> None:
-        await _switch(step, PowerAction.SUSPEND)
+        await _switch_power(step, PowerAction.SUSPEND)
 
     async def resume(self, step: Step) -> None:
-        await _switch(step, PowerAction.RESUME)
+        await _switch_power(step, PowerAction.RESUME)
 
     async def _outcome(self, step: Step) -> Outcome:
         """Read the server's attributes at the end of a step. Raises ResourceFailed if it has failed or is gone."""
@@ -385,7 +385,7 @@ async def _build(step: Step, devices: Iterable[BlockDevice]) -> None:
         **placement,
     )
     await server_disks.build(step, wanted)
-    await server_nics.point_floating_ips(step)
+    await server_nics.associate_floating_ips(step)
 
 
 async def _rebuild(step: Step, server: ServerRecord, changed: Set[str]) -> None:
@@ -404,14 +404,14 @@ async def _rebuild(step: Step, server: ServerRecord, changed: Set[str]) -> None:
         if present not in (user_data, as_stored):
             boot = FirstBoot(user_data=user_data, no_user_data=not user_data)
     if image != server.image_id or boot != FirstBoot():
-        await run(step, RebuildServer(step.id, step.project, image, boot))
+        await run_task(step, RebuildServer(step.id, step.project, image, boot))
 
 
-async def _switch(step: Step, action: PowerAction) -> None:
+async def _switch_power(step: Step, action: PowerAction) -> None:
     """Apply a power action, such as start or suspend, once the server is idle. Do nothing if its state rules it out."""
     server = await idle_server(step, step.id)
     if server.record.state in POWER_STATES[action]:
-        await run(step, SwitchServer(step.id, step.project, action))
+        await run_task(step, SwitchServer(step.id, step.project, action))
 
 
 TYPES: Final = (Server(),)

@@ -22,7 +22,7 @@ from scheduler.requests.servers import CheckNeed, ShowServer
 from scheduler.requests.volumes import AttachVolume, DetachVolume, ShowVolume
 from scheduler.stacks.hot.schema import BadProperty, Unknown, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, ResourceFailed, Step
-from scheduler.stacks.types.lookups import find, finish, or_none, run, shown_name
+from scheduler.stacks.types.lookups import find, or_none, run_task, shown_name, wait_for_task
 
 GIB: Final = 1 << 30
 
@@ -93,7 +93,7 @@ async def idle_server(cloud: Cloud, server_id: str) -> ServerDetails:
     """Wait until a server's tasks have ended, in whatever way, and return its details."""
     while (server := await show_server(cloud, server_id)).task:
         with suppress(ResourceFailed):
-            await finish(cloud, server.task.id)
+            await wait_for_task(cloud, server.task.id)
     return server
 
 
@@ -101,7 +101,7 @@ async def idle_volume(cloud: Cloud, volume_id: str) -> VolumeDetails:
     """Wait until a volume's tasks have ended, in whatever way, and return its details."""
     while (volume := await cloud.ask(ShowVolume(volume_id, cloud.project))).task:
         with suppress(ResourceFailed):
-            await finish(cloud, volume.task.id)
+            await wait_for_task(cloud, volume.task.id)
     return volume
 
 
@@ -112,14 +112,14 @@ async def attach(cloud: Cloud, volume_id: str, server_id: str, delete_with_serve
     """
     volume = await idle_volume(cloud, volume_id)
     if volume.record.server_id != server_id:
-        await run(cloud, AttachVolume(volume_id, cloud.project, server_id, False, delete_with_server, bring=True))
+        await run_task(cloud, AttachVolume(volume_id, cloud.project, server_id, False, delete_with_server, bring=True))
 
 
 async def detach(cloud: Cloud, volume_id: str, server_id: str) -> None:
     """Detach a volume from a server. Do nothing unless this server has it."""
     volume = await or_none(idle_volume(cloud, volume_id))
     if volume and volume.record.server_id == server_id:
-        await run(cloud, DetachVolume(volume_id, cloud.project))
+        await run_task(cloud, DetachVolume(volume_id, cloud.project))
 
 
 async def back_up(step: Step, *, server: str = "", volume: str = "") -> None:
@@ -131,7 +131,7 @@ async def back_up(step: Step, *, server: str = "", volume: str = "") -> None:
     backup_id = step.part_id(f"backup {step.operation} {attempt}")
     reason = "it is not available"
     try:
-        await run(step, CreateBackup("", step.project, server, volume, id=backup_id))
+        await run_task(step, CreateBackup("", step.project, server, volume, id=backup_id))
     except ResourceFailed as error:
         reason = str(error)
     backup = await or_none(step.ask(ShowBackup(backup_id, step.project)))

@@ -27,7 +27,7 @@ from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Outcome, Preview, Resource, ResourceFailed, ResourceType, Step
 from scheduler.stacks.types.compute import steps
 from scheduler.stacks.types.compute.steps import GIB, idle_volume, known, metadata_of, type_name, whole_gib
-from scheduler.stacks.types.lookups import ANY_ZONE, differences, find, or_none, resolve, run, shown_name
+from scheduler.stacks.types.lookups import ANY_ZONE, differences, find, or_none, resolve, run_task, shown_name
 
 _setting = partial(Property, on_change="update")
 _SOURCES: Final = ("image", "snapshot_id", "source_volid", "backup_id")
@@ -110,7 +110,7 @@ class Volume(ResourceType):
             volume = await _record(old)
             if volume is None:
                 return Demand()
-            if refusal := _shrinking(volume, old.properties, given):
+            if refusal := _refusal_to_shrink(volume, old.properties, given):
                 raise BadProperty(refusal, "size")
             if volume.server_id and bool(properties["read_only"]) != bool(old.properties["read_only"]):
                 raise BadProperty("read_only can't change while the volume is attached: detach it first", "read_only")
@@ -143,7 +143,7 @@ class Volume(ResourceType):
             with_others=True,
             id=step.id,
         )
-        await run(step, request)
+        await run_task(step, request)
         if given["read_only"]:
             await step.ask(SetVolume(step.id, step.project, read_only=True))
         return _outcome(await idle_volume(step, step.id))
@@ -151,23 +151,23 @@ class Volume(ResourceType):
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
         """Change the volume's labels, type, read-only flag and size. If it was detached for that, attach it again."""
         volume = (await idle_volume(step, step.id)).record
-        if not step.is_rollback and (refusal := _shrinking(volume, old, step.properties)):
+        if not step.is_rollback and (refusal := _refusal_to_shrink(volume, old, step.properties)):
             raise ResourceFailed(refusal)
         if changed & {"name", "description", "metadata"}:
             await step.ask(SetVolume(step.id, step.project, _notes(step)))
         try:
             await _change_disk(step, volume, changed)
         except (ServiceError, ResourceFailed):
-            await _give_back(step)
+            await _reattach(step)
             raise
-        await _give_back(step)
+        await _reattach(step)
         return _outcome(await idle_volume(step, step.id))
 
     async def delete(self, step: Step) -> None:
         """Delete the volume, but not one that has snapshots. The policy `Snapshot` backs it up first."""
         if step.deletion_policy == "Snapshot" and await self.data_at_risk(step):
             await steps.back_up(step, volume=step.id)
-        await or_none(run(step, DeleteVolume(step.id, step.project, with_snapshots=False)))
+        await or_none(run_task(step, DeleteVolume(step.id, step.project, with_snapshots=False)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
         """Read the volume's attributes, and report its differences or its failure. None if it is gone."""
@@ -203,7 +203,7 @@ def _has_data(volume: VolumeRecord) -> bool:
     return bool(volume.sr_id) and volume.state not in (VolumeState.CREATING, VolumeState.DELETING)
 
 
-def _shrinking(volume: VolumeRecord, old: Values, new: Values) -> str:
+def _refusal_to_shrink(volume: VolumeRecord, old: Values, new: Values) -> str:
     """Return a refusal if the template lowers the size below the volume's, else an empty string.
 
     A volume that has grown outside the stack just stays larger.
@@ -235,35 +235,35 @@ def _notes(step: Step) -> Notes:
 
 
 async def _change_disk(step: Step, volume: VolumeRecord, changed: Set[str]) -> None:
-    """Give the volume its wanted type, read-only flag and size. It may be left detached, for `_give_back` to attach."""
+    """Give the volume its wanted type, read-only flag and size. It may be left detached, for `_reattach` to attach."""
     given = step.properties
     if "volume_type" in changed:
         kind = await type_name(step, given["volume_type"])
         if kind != volume.type:
-            await _borrow(step, volume)
-            await run(step, MoveVolume(step.id, step.project, zone=volume.zone, near=volume.server_id, type=kind))
+            await _detach_for_change(step, volume)
+            await run_task(step, MoveVolume(step.id, step.project, zone=volume.zone, near=volume.server_id, type=kind))
     if "read_only" in changed and bool(given["read_only"]) != bool(volume.read_only):
         await step.ask(SetVolume(step.id, step.project, read_only=bool(given["read_only"])))
     size_bytes = (given["size"] or 0) * GIB
     if size_bytes > volume.size_bytes:
         try:
-            await run(step, ExtendVolume(step.id, step.project, size_bytes))
+            await run_task(step, ExtendVolume(step.id, step.project, size_bytes))
         except ServiceError as error:
             if error.kind is not ErrorKind.CONFLICT:  # the pool may grow only detached volumes
                 raise
-            await _borrow(step, volume)
-            await run(step, ExtendVolume(step.id, step.project, size_bytes))
+            await _detach_for_change(step, volume)
+            await run_task(step, ExtendVolume(step.id, step.project, size_bytes))
 
 
-async def _borrow(step: Step, volume: VolumeRecord) -> None:
+async def _detach_for_change(step: Step, volume: VolumeRecord) -> None:
     """Detach the volume from its server, if it has one. The server is saved first, as `holder`."""
     if volume.server_id:
         await step.save(holder=[volume.server_id, volume.delete_with_server])
         await steps.detach(step, step.id, volume.server_id)
 
 
-async def _give_back(step: Step) -> None:
-    """Attach the volume to the server that `_borrow` took it from, if there is one."""
+async def _reattach(step: Step) -> None:
+    """Attach the volume to the server that `_detach_for_change` took it from, if there is one."""
     if holder := step.data.get("holder"):
         await or_none(steps.attach(step, step.id, *holder))
         await step.save(holder=None)

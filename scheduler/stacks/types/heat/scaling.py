@@ -121,7 +121,7 @@ class AutoScalingGroup(Group):
             outcome = await self._scale(step)
         else:
             outcome = await self._converge(step)
-        await _note_members(step, reached=step.data["size"])
+        await _save_member_states(step, reached=step.data["size"])
         return outcome
 
     async def _converge(self, step: Step) -> Outcome:
@@ -138,7 +138,7 @@ class AutoScalingGroup(Group):
 
         After a failure, delete the incomplete members, fall back to the earlier size, and raise ResourceFailed.
         """
-        complete = await _note_members(step)
+        complete = await _save_member_states(step)
         await step.save(**_resized(step.properties, step.data))
         # After a failed rolling update, its spares may be all that serves.
         names = step.data["names"]
@@ -148,7 +148,7 @@ class AutoScalingGroup(Group):
         try:
             outcome = await self.apply(step, missing, kept)
         except ResourceFailed:
-            complete = await _note_members(step)
+            complete = await _save_member_states(step)
             names = [name for name in names if name in complete]
             earlier_size = min(step.data["size"], step.data.get("reached", 0))
             size = max(len(names), earlier_size)
@@ -170,7 +170,7 @@ class AutoScalingGroup(Group):
         return f"An alarm reports unhealthy members: {len(listed)}"
 
 
-async def _note_members(step: Step, **more: Any) -> set[str]:
+async def _save_member_states(step: Step, **more: Any) -> set[str]:
     """Save the members' zones and health, which decide who goes first, and `more`. Return the members that are created."""
     states = await step.read_members()
     zones = {name: each.zone for name, each in states.items()}
@@ -179,7 +179,7 @@ async def _note_members(step: Step, **more: Any) -> set[str]:
     return {name for name, each in states.items() if each.is_created}
 
 
-def _within(properties: Values, size: int) -> int:
+def _clamped(properties: Values, size: int) -> int:
     """Clamp a size to the group's `min_size` and `max_size`."""
     return int(max(properties["min_size"], min(properties["max_size"], size)))
 
@@ -192,7 +192,7 @@ def _resized(properties: Values, data: Values) -> dict[str, Any]:
     desired = properties["desired_capacity"]
     serial = data.get("serial", 0)
     has_new_capacity = desired not in (None, data.get("desired"))
-    size = _within(properties, desired if has_new_capacity else data.get("size", 0))
+    size = _clamped(properties, desired if has_new_capacity else data.get("size", 0))
     names = [name for name in data.get("names", ()) if name != data.get("replace")]
     names = survivors(names, size, set(data.get("unhealthy", ())), data.get("zones", {}))
     new = [f"member-{serial + 1 + index}" for index in range(size - len(names))]
@@ -328,7 +328,7 @@ class ScalingPolicy(ResourceType):
         if left_s := cooldown_left_s(group.now_s, group.data.get("scaled_s", 0), group.data.get("cooldown_s", 0)):
             return f"Not scaled: the cooldown ends in {math.ceil(left_s)} s"
         old = len(group.data["names"])
-        new = _within(group.properties, adjusted_size(old, resource.properties))
+        new = _clamped(group.properties, adjusted_size(old, resource.properties))
         if new == old:
             return f"Not scaled: the size stays {old}"
         cooldown_s = max(each.properties["cooldown"] or 0 for each in (resource, group))

@@ -152,7 +152,7 @@ def _draw(length: int, alphabets: Sequence[tuple[str, int]], random_bytes: Calla
     return "".join(sorted(drawn, key=lambda _: random_bytes(16)))
 
 
-class Trial(ResourceType):
+class TestResource(ResourceType):
     """Stores a string, and waits or fails on request. Use it to try out updates, timeouts and rollbacks."""
 
     name = "OS::Heat::TestResource"
@@ -210,4 +210,4 @@ def _result(step: Step) -> Outcome:
     return Outcome({"output": step.properties["value"]}, step.default_name)
 
 
-TYPES: Final = (Placeholder(), Value(), RandomString(), Trial())
+TYPES: Final = (Placeholder(), Value(), RandomString(), TestResource())

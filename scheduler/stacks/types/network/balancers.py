@@ -37,11 +37,11 @@ from scheduler.stacks.types.network.base import (
     NAME,
     OWNER,
     NetworkType,
+    api_attributes,
     as_tuple,
-    blaming,
+    at_property,
     first,
     offer_of,
-    shown,
     updatable,
 )
 from scheduler.stacks.types.network.ports import check_address, port_draft
@@ -64,7 +64,7 @@ async def _balancer(cloud: Cloud, part_id: str) -> BalancerDetails:
     return found
 
 
-async def key_of(cloud: Cloud, part_id: str) -> tuple[str, str]:
+async def balancer_key(cloud: Cloud, part_id: str) -> tuple[str, str]:
     """Return the id of a part's load balancer, and the project: the first two fields of a request about that part."""
     balancer = await _balancer(cloud, part_id)
     return balancer.record.id, cloud.project
@@ -147,7 +147,7 @@ class LoadBalancer(OctaviaType):
         ),
         "flavor": updatable("string", "It has no effect: all load balancers are alike.", has_effect=False),
     }
-    attributes = shown("vip_address vip_port_id vip_subnet_id pools flavor_id")
+    attributes = api_attributes("vip_address vip_port_id vip_subnet_id pools flavor_id")
     record = BalancerRecord
     table = octavia.COMMON
     view = staticmethod(octavia.balancer)
@@ -159,12 +159,12 @@ class LoadBalancer(OctaviaType):
             raise BadProperty("another provider needs a new load balancer; change vip_address too", "provider")
         return super().replacing(old, new, changed)
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that the cloud has libvirt hosts, and that the address is in its subnet. Raises BadProperty."""
         offer = await offer_of(preview)
         if not offer.has_libvirt:
             raise BadProperty("load balancers run on libvirt hosts, and this cluster has none")
-        with blaming("vip_address"):
+        with at_property("vip_address"):
             await check_address(preview, WantedAddress(settings["vip_subnet"], settings["vip_address"]))
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
@@ -198,7 +198,7 @@ class LoadBalancer(OctaviaType):
         """Send the changed name, description and administrative state."""
         await step.ask(requests.UpdateBalancer(step.id, step.project, wanted.Settings(**self.values(changes))))
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement asks for the same address in the same subnet."""
         return (found["vip_subnet_id"], found["vip_address"]) == (successor["vip_subnet"], successor["vip_address"])
 
@@ -221,7 +221,7 @@ class Listener(OctaviaType):
         "connection_limit": updatable("integer", "-1 is no limit.", default=-1, minimum=-1),
         "allowed_cidrs": updatable("list", "Where clients may be; by default anywhere.", default=[], items=Property()),
     }
-    attributes = shown("loadbalancers default_pool_id")
+    attributes = api_attributes("loadbalancers default_pool_id")
     record = ListenerRecord
     table = octavia.LISTENER
     view = staticmethod(octavia.listener)
@@ -238,7 +238,7 @@ class Listener(OctaviaType):
 
     def check(self, settings: Values) -> None:
         """Check the allowed CIDRs, the limit and the need for a certificate by the service's rules."""
-        with blaming("allowed_cidrs"):
+        with at_property("allowed_cidrs"):
             blocks = [*map(parse_cidr, settings["allowed_cidrs"])]
         draft = _listener(settings["protocol"], has_certificate=bool(settings["default_tls_container_ref"]))
         draft = replace(draft, connections_max=settings["connection_limit"], allowed_cidrs=tuple(map(str, blocks)))
@@ -251,7 +251,7 @@ class Listener(OctaviaType):
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
         """Send the listener's changed settings."""
-        key = await key_of(step, step.id)
+        key = await balancer_key(step, step.id)
         await step.ask(requests.UpdateListener(*key, step.id, self._settings(changes)))
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
@@ -268,7 +268,7 @@ class Listener(OctaviaType):
         }
         return differences(expected, actual)
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement listens on the same TCP or UDP port of the same load balancer."""
         is_same_port = found["protocol_port"] == successor["protocol_port"]
         is_same_transport = (found["protocol"] == "UDP") == (successor["protocol"] == "UDP")
@@ -281,7 +281,7 @@ class Listener(OctaviaType):
 
     async def delete(self, step: Step) -> None:
         with ignoring(ErrorKind.NOT_FOUND):
-            key = await key_of(step, step.id)
+            key = await balancer_key(step, step.id)
             await step.ask(requests.RemoveListener(*key, step.id))
 
 
@@ -309,7 +309,7 @@ class Pool(OctaviaType):
         ),
         "tls_enabled": updatable("boolean", "Connections to members are not encrypted.", allowed=(False,)),
     }
-    attributes = shown("healthmonitor_id listeners members")
+    attributes = api_attributes("healthmonitor_id listeners members")
     record = MemberPoolRecord
     table = octavia.POOL
     view = staticmethod(octavia.pool)
@@ -325,7 +325,7 @@ class Pool(OctaviaType):
         if not (settings["listener"] or settings["loadbalancer"]):
             raise BadProperty("a pool needs listener or loadbalancer")
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check by the service's rules that the pool's protocol and settings fit each other and its listener."""
         protocol = await protocol_of(preview, "octavia.listener", settings["listener"])
         listeners = [_listener(protocol, has_certificate=protocol == "TERMINATED_HTTPS")] if protocol else []
@@ -334,13 +334,13 @@ class Pool(OctaviaType):
 
     async def make(self, step: Step, settings: Values) -> None:
         """Add the pool to its load balancer, as the default pool of its listener if it names one."""
-        key = await key_of(step, settings["loadbalancer"] or settings["listener"])
+        key = await balancer_key(step, settings["loadbalancer"] or settings["listener"])
         new = wanted.NewPool(settings["protocol"], settings=self._settings(settings))
         await step.ask(requests.AddMemberPool(*key, new, settings["listener"] or "", id=step.id))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
         """Send the pool's changed settings, and make it its listener's pool again if that has changed."""
-        key = await key_of(step, step.id)
+        key = await balancer_key(step, step.id)
         await step.ask(requests.UpdateMemberPool(*key, step.id, self._settings(changes)))
         if changes["listener"]:
             await _use_pool(step, changes["listener"], step.id)
@@ -354,11 +354,11 @@ class Pool(OctaviaType):
             drift["listener"] = "the listener no longer uses it"
         return drift
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement is for a listener that uses this pool."""
         return {"id": successor["listener"]} in found["listeners"]
 
-    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+    async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:
         """Take the pool off the listener that its replacement is for. The pool itself stays."""
         await _use_pool(step, successor["listener"], "")
 
@@ -369,7 +369,7 @@ class Pool(OctaviaType):
 
     async def delete(self, step: Step) -> None:
         with ignoring(ErrorKind.NOT_FOUND):
-            key = await key_of(step, step.id)
+            key = await balancer_key(step, step.id)
             await step.ask(requests.RemoveMemberPool(*key, step.id))
 
 
@@ -381,7 +381,7 @@ def _persistence(values: Values) -> tuple[str, str]:
 
 async def _use_pool(step: Step, listener: str, pool: str) -> None:
     """Set a listener's default pool. An empty `pool` leaves it without one."""
-    key = await key_of(step, listener)
+    key = await balancer_key(step, listener)
     await step.ask(requests.UpdateListener(*key, listener, wanted.ListenerSettings(member_pool=pool)))
 
 

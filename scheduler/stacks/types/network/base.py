@@ -44,7 +44,7 @@ def value_specs(fields: Mapping[str, Property]) -> Property:
     return updatable("map", "Further fields of the Network API.", fields=known)
 
 
-def shown(names: str) -> dict[str, str]:
+def api_attributes(names: str) -> dict[str, str]:
     """Declare attributes, from their names separated by spaces. Their description refers to the resource's own API."""
     return dict.fromkeys(names.split(), "As the resource's API shows it.")
 
@@ -70,7 +70,7 @@ def one_line(text: str) -> str:
 
 
 @contextmanager
-def blaming(*path: str | int) -> Iterator[None]:
+def at_property(*path: str | int) -> Iterator[None]:
     """Turn a SchedulerError from the block, such as a refusal by the service's checks, into a BadProperty at this path."""
     try:
         yield
@@ -147,7 +147,7 @@ class NetworkType(ResourceType):
         Only references may be unknown, and names are not resolved.
         """
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check in a plan what depends on the cloud. Raises BadProperty or SchedulerError.
 
         Only references may be unknown. `old` is the resource that is updated, or None for a creation.
@@ -172,12 +172,12 @@ class NetworkType(ResourceType):
         """Return the differences between the settings and the attributes `found` that `compared` can't find, by property."""
         return {}
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether a replacement with the settings `successor` can't exist beside it. `found` has its own attributes."""
         return False
 
-    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
-        """Give up what the replacement needs, when `clashes` says that both can't exist.
+    async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:
+        """Give up what the replacement needs, when `conflicts_with` says that both can't exist.
 
         By default, delete the resource.
         """
@@ -221,12 +221,12 @@ class NetworkType(ResourceType):
         settings = self.merged(properties)
         for key in ("name", "description"):
             if settings.get(key):
-                with blaming(key):
+                with at_property(key):
                     check_text(key, settings[key])
         if settings.get("tags"):
-            with blaming("tags"):
+            with at_property("tags"):
                 check_tags(settings["tags"])
-        with blaming():
+        with at_property():
             self.check(settings)
 
     def replacing(self, old: Values, new: Values, changed: Set[str]) -> Set[str]:
@@ -237,13 +237,13 @@ class NetworkType(ResourceType):
         return {key if key in changed else "value_specs" for key in fixed}
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
-        """Check the owner and the references, run `foresee`, and count a creation toward the type's quotas."""
+        """Check the owner and the references, run `check_with_cloud`, and count a creation toward the type's quotas."""
         _check_owner(preview, properties)
         await self._require_references(preview, properties, old)
         if is_decided(self._schema, dict(properties)):
-            with blaming():
+            with at_property():
                 settings = await self.settings(preview, properties)
-                await self.foresee(preview, settings, old)
+                await self.check_with_cloud(preview, settings, old)
         return Demand() if old else Demand(dict.fromkeys(self.quotas, 1))
 
     async def _require_references(self, preview: Preview, properties: Values, old: Resource | None) -> None:
@@ -303,10 +303,10 @@ class NetworkType(ResourceType):
         """Give up what the replacement needs, if both can't exist. The attributes are saved first, for `reclaim`."""
         found = await self.read(step)
         successor = await self.settings(step, successor)
-        if found is not None and self.clashes(found, successor):
+        if found is not None and self.conflicts_with(found, successor):
             check_not_retained(step)
             await step.save(released=step.data.get("released") or found)
-            await self.give_way(step, found, successor)
+            await self.release_conflicts(step, found, successor)
 
     async def reclaim(self, step: Step) -> None:
         """Restore the resource from its saved attributes, if `release` has given something up."""
@@ -316,7 +316,7 @@ class NetworkType(ResourceType):
             await step.save(released=None)
 
     async def restore(self, step: Step, settings: Values, before: Values) -> None:
-        """Undo `give_way`. `before` are the attributes that it had."""
+        """Undo `release_conflicts`. `before` are the attributes that it had."""
         await self.make(step, settings)
 
 

@@ -14,14 +14,14 @@ from scheduler.requests import routers as requests
 from scheduler.requests.networks import ListNetworks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
-from scheduler.stacks.types.lookups import ask_patiently, differences, or_none
+from scheduler.stacks.types.lookups import ask_with_retries, differences, or_none
 from scheduler.stacks.types.network.base import (
     NetworkType,
-    blaming,
+    api_attributes,
+    at_property,
     first,
     has_changed,
     notes_of,
-    shown,
     updatable,
     value_specs,
 )
@@ -60,7 +60,7 @@ class _Routed(NetworkType):
             raise BadProperty("fixed_ip_address needs port_id", "fixed_ip_address")
         for key in ("fixed_ip_address", "floating_ip_address"):
             if settings.get(key):
-                with blaming(key):
+                with at_property(key):
                     parse_address(settings[key])
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
@@ -80,10 +80,10 @@ class FloatingIp(_Routed):
         "fixed_ip_address": _FIXED,
         "value_specs": value_specs({}),
     }
-    attributes = shown("router_id tenant_id floating_network_id fixed_ip_address floating_ip_address port_id")
+    attributes = api_attributes("router_id tenant_id floating_network_id fixed_ip_address floating_ip_address port_id")
     quotas = ("floating_ips",)
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that the floating IP's network is external. Raises BadProperty."""
         await check_external(preview, settings["floating_network"], "floating_network")
 
@@ -118,13 +118,13 @@ class FloatingIp(_Routed):
         update = requests.UpdateFloatingIp(step.id, step.project, notes=notes_of(changes))
         if changes.keys() & _LINK:
             update = replace(update, port=settings["port_id"] or "", fixed_address=settings["fixed_ip_address"] or "")
-        await ask_patiently(step, update, NoRouter)
+        await ask_with_retries(step, update, NoRouter)
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement asks for the same port or the same floating address."""
         return any(found[key] and found[key] == successor.get(key) for key in ("port_id", "floating_ip_address"))
 
-    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+    async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:
         """Delete the floating IP if its replacement asks for its address. Else only disassociate it from its port."""
         if found["ip"] == successor["floating_ip_address"]:
             await self.delete(step)
@@ -155,7 +155,7 @@ class NovaFloatingIp(FloatingIp):
             raise BadProperty(f"this cloud has {len(found)} external networks; name one as pool")
         return found[0]
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that the network in `pool` is external, or else that there is exactly one such. Raises BadProperty."""
         network = settings["pool"] or await self._network(preview)
         await check_external(preview, network, "pool")
@@ -215,10 +215,10 @@ class Association(_Routed):
         await step.save(floating=floating, own=own)
         attach = requests.UpdateFloatingIp if self.target_key == "port_id" else requests.AttachFloatingIp
         request = attach(floating, step.project, target, settings.get("fixed_ip_address") or "")
-        await ask_patiently(step, request, NoRouter)
+        await ask_with_retries(step, request, NoRouter)
         await step.save(own=[target] if target in step.data["own"] else [])
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Return True: an association is always undone before its replacement is made."""
         return True
 

@@ -26,13 +26,13 @@ from scheduler.requests import balancers as requests
 from scheduler.stacks.hot.schema import Property, Values
 from scheduler.stacks.resource_type import Outcome, Preview, Resource, Step
 from scheduler.stacks.types.lookups import differences, ignoring
-from scheduler.stacks.types.network.balancers import PORT, OctaviaType, check_parts, choice, key_of, protocol_of
+from scheduler.stacks.types.network.balancers import PORT, OctaviaType, balancer_key, check_parts, choice, protocol_of
 from scheduler.stacks.types.network.base import (
     ENABLED,
     OWNER,
     TAGS,
-    blaming,
-    shown,
+    api_attributes,
+    at_property,
     updatable,
 )
 from scheduler.stacks.types.network.ports import SUBNET
@@ -57,7 +57,7 @@ class PoolMember(OctaviaType):
         "admin_state_up": ENABLED,
         "tags": TAGS,
     }
-    attributes = shown("address operating_status")
+    attributes = api_attributes("address operating_status")
     record = MemberRecord
     table = octavia.MEMBER
     view = staticmethod(octavia.member)
@@ -67,7 +67,7 @@ class PoolMember(OctaviaType):
         """Check that the member's address and monitor address are IP addresses. Raises BadProperty."""
         for key in ("address", "monitor_address"):
             if settings.get(key):
-                with blaming(key):
+                with at_property(key):
                     parse_address(settings[key])
 
     async def make(self, step: Step, settings: Values) -> None:
@@ -75,13 +75,13 @@ class PoolMember(OctaviaType):
         member_settings = wanted.MemberSettings(**self.values(settings))
         subnet = settings["subnet"] or ""
         new = wanted.NewMember(settings["address"], settings["protocol_port"], "", subnet, member_settings)
-        key = await key_of(step, settings["pool"])
+        key = await balancer_key(step, settings["pool"])
         await step.ask(requests.AddMembers(*key, (new,), settings["pool"], ids=(step.id,)))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
         """Send the member's changed settings, such as its weight."""
         new = wanted.MemberSettings(**self.values(changes))
-        key = await key_of(step, step.id)
+        key = await balancer_key(step, step.id)
         await step.ask(requests.UpdateMember(*key, step.id, settings=new))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
@@ -92,20 +92,20 @@ class PoolMember(OctaviaType):
         problem = found.attributes["ringstead:problem"] or "down"
         return replace(found, fault=f"it fails its health check: {problem}")
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement has the same address and port in the same pool."""
         other = successor["pool"], str(parse_address(successor["address"])), successor["protocol_port"]
         return (found["pool_id"], found["address"], found["protocol_port"]) == other
 
-    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+    async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:
         """Remove the member from its pool at once, without waiting for open requests."""
-        key = await key_of(step, step.id)
+        key = await balancer_key(step, step.id)
         await step.ask(requests.RemoveMember(*key, step.id))
 
     async def delete(self, step: Step) -> None:
         """Disable the member, give open requests `DRAIN_S` to end, and remove it from its pool."""
         with ignoring(ErrorKind.NOT_FOUND):
-            key = await key_of(step, step.id)
+            key = await balancer_key(step, step.id)
             off = wanted.MemberSettings(enabled=False)
             await step.ask(requests.UpdateMember(*key, step.id, settings=off, confirmed=True))
             await trio.sleep(DRAIN_S)
@@ -130,12 +130,12 @@ class HealthMonitor(OctaviaType):
         "admin_state_up": ENABLED,
         "tenant_id": OWNER,
     }
-    attributes = shown("pools")
+    attributes = api_attributes("pools")
     record = MonitorRecord
     table = octavia.MONITOR
     view = staticmethod(octavia.monitor)
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check by the service's rules that the monitor's settings fit each other and its pool's protocol."""
         usual = "UDP" if settings["type"] == "UDP-CONNECT" else "TCP"
         protocol = await protocol_of(preview, "octavia.pool", settings["pool"]) or usual
@@ -146,28 +146,28 @@ class HealthMonitor(OctaviaType):
     async def make(self, step: Step, settings: Values) -> None:
         """Add the monitor to its pool."""
         new = wanted.NewMonitor(settings["type"], wanted.MonitorSettings(**self.values(settings)))
-        key = await key_of(step, settings["pool"])
+        key = await balancer_key(step, settings["pool"])
         await step.ask(requests.AddMonitor(*key, settings["pool"], new, id=step.id))
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
         """Send the monitor's changed settings, unless it is gone."""
         if found := await self.read(step):
             new = wanted.MonitorSettings(**self.values(changes))
-            key = await key_of(step, step.id)
+            key = await balancer_key(step, step.id)
             await step.ask(requests.UpdateMonitor(*key, found["pool_id"], new))
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
         """Return how the monitor's timing and HTTP settings differ from the wanted ones."""
         return differences(settings, {key: found[key] for key in self.table if found.get(key) is not None})
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement is for the same pool, which can have only one monitor."""
         return bool(found["pool_id"] == successor["pool"])
 
     async def delete(self, step: Step) -> None:
         if found := await self.read(step):
             with ignoring(ErrorKind.NOT_FOUND):
-                key = await key_of(step, step.id)
+                key = await balancer_key(step, step.id)
                 await step.ask(requests.RemoveMonitor(*key, found["pool_id"]))
 
 

@@ -19,7 +19,7 @@ from scheduler.records.network.networks import NetworkRecord, Protection
 from scheduler.requests import networks as requests
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Preview, Resource, ResourceFailed, Step
-from scheduler.stacks.types.lookups import finish, or_none, resolve, shown_name
+from scheduler.stacks.types.lookups import or_none, resolve, shown_name, wait_for_task
 from scheduler.stacks.types.network.base import (
     DESCRIPTION,
     ENABLED,
@@ -28,10 +28,10 @@ from scheduler.stacks.types.network.base import (
     QOS_POLICY,
     TAGS,
     NetworkType,
+    api_attributes,
     first,
     notes_of,
     offer_of,
-    shown,
     updatable,
     value_specs,
 )
@@ -43,7 +43,7 @@ _KINDS: Final = ("vlan", "flat", "vxlan")
 _MTU: Final = updatable("integer", minimum=subnets.MTU_MIN, maximum=subnets.MTU_MAX)
 
 
-def _is_provided(settings: Values) -> bool:
+def _is_provider_network(settings: Values) -> bool:
     """Whether the settings are those of a provider network: it is flat, or names its physical network or segment."""
     return bool(settings[TYPE] == "flat" or settings[PHYSICAL] or settings[SEGMENT])
 
@@ -69,11 +69,11 @@ def _kind_of(settings: Values) -> Any:
     return settings[TYPE] or ""
 
 
-def _check_of(settings: Values, project: str) -> requests.CheckNetwork:
+def _check_request(settings: Values, project: str) -> requests.CheckNetwork:
     """Return the request that asks whether the cloud would create a network with these settings."""
     wanted = _new_network(settings)
     check = requests.CheckNetwork(project, settings["port_security_enabled"])
-    if _is_provided(settings):
+    if _is_provider_network(settings):
         return replace(check, provided=wanted)
     return replace(check, kind=_kind_of(settings), mtu=wanted.mtu, shared=wanted.shared, external=wanted.external)
 
@@ -81,7 +81,7 @@ def _check_of(settings: Values, project: str) -> requests.CheckNetwork:
 def _draft(settings: Values, project: str, offer: NetworkOffer) -> NetworkRecord:
     """Return the record that a network would have, apart from its id and tag. Raises RequestError."""
     wanted = _new_network(settings)
-    if not _is_provided(settings):
+    if not _is_provider_network(settings):
         overlay = wanted.overlay or (not settings[TYPE] and offer.is_libvirt_only)
         wanted = replace(wanted, overlay=overlay, vni=int(overlay), vlan=None if overlay else 1)
     if settings["port_security_enabled"]:
@@ -126,7 +126,7 @@ class Net(NetworkType):
             }
         ),
     }
-    attributes = shown("status name subnets admin_state_up tenant_id port_security_enabled mtu qos_policy_id")
+    attributes = api_attributes("status name subnets admin_state_up tenant_id port_security_enabled mtu qos_policy_id")
     quotas = ("networks",)
     volatile = ("subnets",)
     compared = ("shared", "mtu", EXTERNAL)
@@ -138,7 +138,7 @@ class Net(NetworkType):
         if settings[TYPE] == "flat" and not settings[PHYSICAL]:
             raise BadProperty(f"a flat network needs {PHYSICAL}", "value_specs" if self._specs else PHYSICAL)
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that the user may have such a network, and that the cloud's hosts can carry it. Raises BadProperty."""
         offer = await offer_of(preview)
         draft = _draft(settings, preview.project, offer)
@@ -146,16 +146,16 @@ class Net(NetworkType):
         needs_operator = any(settings[key] != before[key] for key in ("shared", EXTERNAL, PHYSICAL, SEGMENT))
         if needs_operator and not offer.is_operator:
             raise BadProperty("only administrators may set up a shared, external or provider network")
-        needs_free_vlan = draft.vlan and not old and not _is_provided(settings)
+        needs_free_vlan = draft.vlan and not old and not _is_provider_network(settings)
         if needs_free_vlan and not offer.has_free_vlan:
             raise BadProperty("this cloud has no free VLAN for projects; use a shared network, or ask an administrator")
-        is_on_libvirt = offer.has_libvirt if draft.vni or _is_provided(settings) else offer.is_libvirt_only
+        is_on_libvirt = offer.has_libvirt if draft.vni or _is_provider_network(settings) else offer.is_libvirt_only
         asked = {"vxlan": draft.vni, "mtu": draft.mtu, "admin_state_up": not settings["admin_state_up"]}
         for feature, is_asked in asked.items():
             if is_asked and not is_on_libvirt:
                 raise BadProperty(f"only libvirt hosts can have a network with {feature}; leave it out")
         if old is None:
-            await preview.ask(_check_of(settings, preview.project))
+            await preview.ask(_check_request(settings, preview.project))
 
     async def read(self, resource: Resource) -> Values | None:
         """Return the network's attributes, or None if it is gone. Only a provider network shows its provider fields."""
@@ -163,7 +163,7 @@ class Net(NetworkType):
         if not found:
             return None
         settings = self.merged(resource.properties)
-        return network_view(found, admin=_is_provided(settings))
+        return network_view(found, admin=_is_provider_network(settings))
 
     async def make(self, step: Step, settings: Values) -> None:
         """Create a provider network or a project's network, and wait for its task."""
@@ -178,12 +178,12 @@ class Net(NetworkType):
             "up": settings["admin_state_up"],
             "id": step.id,
         }
-        if _is_provided(settings):
+        if _is_provider_network(settings):
             made = await step.ask(requests.CreateNetwork(wanted=wanted, usual_protection=protected, **common))
         else:
             common |= {"shared": wanted.shared, "external": wanted.external, "mtu": wanted.mtu}
             made = await step.ask(requests.CreateProjectNetwork(protected=protected, kind=_kind_of(settings), **common))
-        await finish(step, made.task_id)
+        await wait_for_task(step, made.task_id)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
         """Send the network's changed settings, such as its name, sharing and MTU."""
@@ -200,7 +200,7 @@ class Net(NetworkType):
             subnet = shown_name(found.subnets[0].record)
             raise ResourceFailed(f"the network still has subnet {subnet}; delete that first, or retain the network")
         if deleted := await or_none(step.ask(requests.DeleteNetwork(step.id, step.project))):
-            await finish(step, deleted.task_id)
+            await wait_for_task(step, deleted.task_id)
 
 
 class ProviderNet(Net):

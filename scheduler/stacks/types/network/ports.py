@@ -27,20 +27,20 @@ from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePo
 from scheduler.requests.routers import ListFloatingIps, UpdateFloatingIp
 from scheduler.stacks.hot.schema import BadProperty, Property, Values, first_unknown
 from scheduler.stacks.resource_type import Cloud, Preview, Resource, Step
-from scheduler.stacks.types.lookups import ask_patiently, differences, ignoring, or_none, run
+from scheduler.stacks.types.lookups import ask_with_retries, differences, ignoring, or_none, run_task
 from scheduler.stacks.types.network.base import (
     ENABLED,
     NAME,
     QOS_POLICY,
     TAGS,
     NetworkType,
+    api_attributes,
     as_tuple,
-    blaming,
+    at_property,
     first,
     has_changed,
     notes_of,
     offer_of,
-    shown,
     updatable,
     value_specs,
 )
@@ -176,7 +176,7 @@ def _next_addresses(settings: Values, found: Values, subnets: Sequence[Values]) 
     return () if settings["no_fixed_ips"] else tuple(wanted)
 
 
-async def _leave_users(step: Step) -> None:
+async def _detach_users(step: Step) -> None:
     """Unplug the port from its server and disassociate its floating IPs. They are saved first, as `users`."""
     port = await first(step, ListPorts(step.project, id=step.id))
     if port is None or port.router or port.is_vip:
@@ -186,12 +186,12 @@ async def _leave_users(step: Step) -> None:
     server = port.record.server_id
     await step.save(users=step.data.get("users") or {"server": server, "floating": floating})
     if server:
-        await run(step, RemoveCard(server, step.project, step.id))
+        await run_task(step, RemoveCard(server, step.project, step.id))
     for each in floating:
         await step.ask(UpdateFloatingIp(each, step.project, ""))
 
 
-async def _return_to_users(step: Step) -> None:
+async def _reattach_users(step: Step) -> None:
     """Plug the port into its saved server again, and associate its saved floating IPs, as far as they still exist."""
     users = step.data.get("users")
     if not users:
@@ -201,9 +201,9 @@ async def _return_to_users(step: Step) -> None:
         return
     if users["server"] and not port.record.server_id:
         with ignoring(ErrorKind.NOT_FOUND):
-            await run(step, AddCard(users["server"], step.project, NewNic("", port=step.id)))
+            await run_task(step, AddCard(users["server"], step.project, NewNic("", port=step.id)))
     for each in users["floating"]:
-        await or_none(ask_patiently(step, UpdateFloatingIp(each, step.project, step.id), NoRouter))
+        await or_none(ask_with_retries(step, UpdateFloatingIp(each, step.project, step.id), NoRouter))
     await step.save(users=None)
 
 
@@ -224,7 +224,7 @@ class Port(NetworkType):
         "tags": TAGS,
         **EXTRA_PROPERTIES,
     }
-    attributes = shown(
+    attributes = api_attributes(
         "admin_state_up device_id device_owner fixed_ips mac_address name network_id security_groups status tenant_id"
         " allowed_address_pairs port_security_enabled qos_policy_id"
     ) | {"subnets": "The subnet of each address, as a map.", "network": "Its network, as a map."}
@@ -247,7 +247,7 @@ class Port(NetworkType):
 
     def check(self, settings: Values) -> None:
         """Check the port's addresses and their number, its MAC and its address pairs."""
-        with blaming("fixed_ips"):
+        with at_property("fixed_ips"):
             count = len(wanted_addresses(settings["fixed_ips"]))
         count_max = 0 if settings["no_fixed_ips"] else ADDRESSES_MAX
         if count > count_max:
@@ -255,10 +255,10 @@ class Port(NetworkType):
         if settings["mac_address"] or settings["allowed_address_pairs"]:
             _draft(settings)
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that the addresses are in their subnets, and that the network and the hosts allow the port's security."""
         for index, each in enumerate(wanted_addresses(settings["fixed_ips"])):
-            with blaming("fixed_ips", index):
+            with at_property("fixed_ips", index):
                 await check_address(preview, each)
         network = await network_of(preview, settings["network"])
         if network is None:
@@ -280,7 +280,7 @@ class Port(NetworkType):
             if reason := xcp_limits.settings_obstacle(port, network, ()):
                 raise BadProperty(reason)
             if len(port.group_ids) > 1:
-                with blaming("security_groups"):
+                with at_property("security_groups"):
                     check_enforceable(rule for each in port.group_ids for rule in planned_rules(preview, each))
 
     async def wiring(self, preview: Preview, properties: Values, old: Resource | None) -> Sequence[Draft]:
@@ -342,13 +342,13 @@ class Port(NetworkType):
         subnets = [subnet_view(each) for network in networks for each in network.subnets]
         wanted = _next_addresses(settings, found, subnets)
         if not has_addresses(found["fixed_ips"], wanted):
-            await _leave_users(step)
+            await _detach_users(step)
             try:
                 await step.ask(UpdatePort(step.id, step.project, addresses=wanted))
             except ServiceError:
-                await _return_to_users(step)
+                await _reattach_users(step)
                 raise
-        await _return_to_users(step)
+        await _reattach_users(step)
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
         """Return how the port's addresses, security groups, address pairs and port security differ from the settings."""
@@ -366,18 +366,18 @@ class Port(NetworkType):
         }
         return drift | differences(wanted, {**found, "security_groups": {*found["security_groups"]}})
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement asks for the port's MAC, or for one of its addresses on the same network."""
         named = {each.address for each in wanted_addresses(successor["fixed_ips"])}
         held = {each["ip_address"] for each in found["fixed_ips"] if found["network_id"] == successor["network"]}
         return bool(named & held or _draft(successor).mac == found["mac_address"])
 
-    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+    async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:
         """Leave the port's server and floating IPs, and give up its addresses.
 
         Delete it if the replacement takes its MAC.
         """
-        await _leave_users(step)
+        await _detach_users(step)
         if _draft(successor).mac == found["mac_address"]:  # a port has its MAC for life
             await self.delete(step)
         else:

@@ -20,11 +20,19 @@ from scheduler.requests.networks import ListSubnets
 from scheduler.requests.ports import ListPorts
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Demand, Preview, Resource, ResourceFailed, Step
-from scheduler.stacks.types.lookups import ask_patiently, differences, find, finish, ignoring, or_none, run
+from scheduler.stacks.types.lookups import (
+    ask_with_retries,
+    differences,
+    find,
+    ignoring,
+    or_none,
+    run_task,
+    wait_for_task,
+)
 from scheduler.stacks.types.network.base import (
     ROUTE,
     NetworkType,
-    blaming,
+    at_property,
     first,
     offer_of,
     route_of,
@@ -32,7 +40,7 @@ from scheduler.stacks.types.network.base import (
 )
 from scheduler.stacks.types.network.networks import NETWORK
 from scheduler.stacks.types.network.ports import SUBNET
-from scheduler.stacks.types.network.routers import ROUTED, check_external, router_of, set_gateway, settled
+from scheduler.stacks.types.network.routers import ROUTED, check_external, idle_router, router_of, set_gateway
 from scheduler.transactions.operations import InUse
 
 _ROUTER: Final = Property("string", "Its router.", required=True, old_names=("router_id",), refers_to="neutron.router")
@@ -62,7 +70,7 @@ class RouterGateway(NetworkType):
         """Return the key of the subnets on the external network."""
         return [("subnet on", properties["network"])]
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that the gateway's network is external. Raises BadProperty."""
         await check_external(preview, settings["network"], "network")
 
@@ -84,13 +92,13 @@ class RouterGateway(NetworkType):
 
         Raises ResourceFailed if the router is on another one.
         """
-        router = (await settled(step, settings["router"])).record
+        router = (await idle_router(step, settings["router"])).record
         if router.network_id not in ("", settings["network"]):
             raise ResourceFailed(f"router {router.name} is on another external network; remove that gateway first")
         await step.save(**settings, is_own=step.data.get("is_own") or not router.network_id)
         await set_gateway(step, router.id, Gateway(settings["network"]))
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement is for the same router, which can have only one gateway."""
         return bool(found["router_id"] == successor["router"])
 
@@ -160,7 +168,7 @@ class RouterInterface(NetworkType):
 
     async def make(self, step: Step, settings: Values) -> None:
         """Connect the router to the subnet or port. Then put back the floating IPs and routes that were set aside."""
-        router = await settled(step, settings["router"])
+        router = await idle_router(step, settings["router"])
         router_id = router.record.id
         port = settings["port"]
         has_port = any(each.port_id == port for each in router.inside)
@@ -169,9 +177,9 @@ class RouterInterface(NetworkType):
         await step.save(**settings)
         if not has_port:
             if port:
-                await run(step, requests.AddRouterPort(router_id, step.project, port, keep=True))
+                await run_task(step, requests.AddRouterPort(router_id, step.project, port, keep=True))
             else:
-                await run(step, requests.AddRouterSubnet(router_id, step.project, settings["subnet"], id=step.id))
+                await run_task(step, requests.AddRouterSubnet(router_id, step.project, settings["subnet"], id=step.id))
         if aside := step.data.get("aside") or step.predecessor_data.get("aside"):
             await _put_back(step, aside, router_id)
 
@@ -196,7 +204,7 @@ class RouterInterface(NetworkType):
         if old == new or (is_near and wanted["router"] == step.data["router"]):
             await super().release(step, successor)
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Return True, because `release` has already decided that both can't exist."""
         return True
 
@@ -209,7 +217,7 @@ class RouterInterface(NetworkType):
 
     async def _remove(self, step: Step) -> None:
         """Wait until the router is idle, and remove the interface from it. It retries for a while if that is in use."""
-        router = (await settled(step, step.data["router"])).record
+        router = (await idle_router(step, step.data["router"])).record
         found = await self.read(step)
         if not found:
             return
@@ -218,15 +226,15 @@ class RouterInterface(NetworkType):
             request = requests.RemoveRouterPort(router.id, step.project, found["port_id"])
         else:
             request = requests.RemoveRouterSubnet(router.id, step.project, found["subnet_id"])
-        answer = await ask_patiently(step, request, InUse)
-        await finish(step, answer.task_id)
+        answer = await ask_with_retries(step, request, InUse)
+        await wait_for_task(step, answer.task_id)
 
-    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+    async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:
         """Delete the interface, after removing the floating IPs and routes that lead into its subnet.
 
         They can't stay without it. They are saved as `aside`, for the next interface to put back.
         """
-        router = (await settled(step, step.data["router"])).record
+        router = (await idle_router(step, step.data["router"])).record
         subnet = await find(step, "neutron.subnet", found["subnet_id"])
         block = ip_network(subnet.cidr)
         routes = tuple((to, by) for to, by in router.routes if ip_address(by) in block)
@@ -273,7 +281,7 @@ class ExtraRouteSet(NetworkType):
 
     def check(self, settings: Values) -> None:
         """Check that the routes can be parsed. Raises BadProperty."""
-        with blaming("routes"):
+        with at_property("routes"):
             _routes(settings)
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
@@ -308,7 +316,7 @@ class ExtraRouteSet(NetworkType):
         wanted = _routes(settings)
         return differences({"routes": wanted}, {"routes": wanted & _routes(found)})
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement is for the same router."""
         return bool(found["router_id"] == successor["router"])
 

@@ -16,18 +16,18 @@ from scheduler.requests.servers import CheckNeed
 from scheduler.requests.tasks import ListTasks
 from scheduler.stacks.hot.schema import BadProperty, Property, Values
 from scheduler.stacks.resource_type import Cloud, Demand, Preview, Resource, Step
-from scheduler.stacks.types.lookups import ask_patiently, differences, finish, or_none, run
+from scheduler.stacks.types.lookups import ask_with_retries, differences, or_none, run_task, wait_for_task
 from scheduler.stacks.types.network.base import (
     ENABLED,
     NAME,
     OWNER,
     TAGS,
     NetworkType,
+    api_attributes,
     first,
     has_changed,
     notes_of,
     offer_of,
-    shown,
     updatable,
     value_specs,
 )
@@ -51,7 +51,7 @@ async def router_of(cloud: Cloud, router_id: str | None) -> RouterDetails | None
     return await first(cloud, requests.ListRouters(cloud.project, router_id)) if router_id else None
 
 
-async def settled(step: Step, router_id: str) -> RouterDetails:
+async def idle_router(step: Step, router_id: str) -> RouterDetails:
     """Wait until a router has no task and its VM can take a NIC, and return it. Raises ServiceError: NOT_FOUND."""
 
     async def poll() -> RouterDetails | None:
@@ -75,14 +75,14 @@ def _has_snat(settings: Values) -> bool:
 
 async def set_gateway(step: Step, router_id: str, gateway: Gateway) -> None:
     """Give a router this gateway, unless it has it, and wait for its tasks. An empty `Gateway` removes it."""
-    router = await settled(step, router_id)
+    router = await idle_router(step, router_id)
     if has_gateway(gateway, router_view(router)[GATEWAY]):
         return
     if router.network and gateway.network and not router.record.on_hosts:  # a VM first gives up its old NIC
         await set_gateway(step, router_id, Gateway())
     update = requests.UpdateRouter(router_id, step.project, gateway=gateway)
-    for task_id in await ask_patiently(step, update, InUse):
-        await finish(step, task_id)
+    for task_id in await ask_with_retries(step, update, InUse):
+        await wait_for_task(step, task_id)
 
 
 async def _vm_needs(preview: Preview, properties: Values) -> tuple[Need, ...]:
@@ -128,7 +128,7 @@ class Router(NetworkType):
         "tenant_id": OWNER,
         "value_specs": value_specs({}),
     }
-    attributes = shown("status external_gateway_info name admin_state_up tenant_id")
+    attributes = api_attributes("status external_gateway_info name admin_state_up tenant_id")
     quotas = ("routers",)
     volatile = (GATEWAY, "routes", "ringstead:problem")
 
@@ -146,7 +146,7 @@ class Router(NetworkType):
         if settings[GATEWAY] and len(wanted_addresses(settings[GATEWAY]["external_fixed_ips"])) > 2:
             raise BadProperty("a router has at most one external address of each IP version", GATEWAY)
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that the gateway's network is external, and that the hosts and the user's rights allow such a router."""
         offer = await offer_of(preview)
         gateway = _gateway(settings)
@@ -200,7 +200,7 @@ class Router(NetworkType):
             up=settings["admin_state_up"],
             id=step.id,
         )
-        await run(step, create)
+        await run_task(step, create)
 
     async def change(self, step: Step, settings: Values, changes: Values) -> None:
         """Set the gateway if it changes, then send the other changed settings, and wait for the tasks."""
@@ -211,7 +211,7 @@ class Router(NetworkType):
             await set_gateway(step, step.id, _gateway(settings))
             update = replace(update, snat=_has_snat(settings))
         for task_id in await step.ask(update):
-            await finish(step, task_id)
+            await wait_for_task(step, task_id)
 
     def drift(self, settings: Values, found: Values) -> dict[str, str]:
         """Return how the router's gateway and source NAT differ from the settings."""
@@ -222,12 +222,12 @@ class Router(NetworkType):
             return {}
         return differences(settings, {GATEWAY: info})
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement asks for one of the router's external addresses."""
         held = {each["ip_address"] for each in found[GATEWAY]["external_fixed_ips"]} if found[GATEWAY] else set()
         return any(each.address in held for each in _gateway(successor).addresses)
 
-    async def give_way(self, step: Step, found: Values, successor: Values) -> None:
+    async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:
         """Remove the router's gateway, which frees its external addresses. The router itself stays."""
         await set_gateway(step, step.id, Gateway())
 
@@ -238,7 +238,7 @@ class Router(NetworkType):
     async def delete(self, step: Step) -> None:
         """Delete the router if nothing uses it, and wait for its task."""
         if work := await or_none(step.ask(requests.DeleteRouter(step.id, step.project, only_unused=True))):
-            await finish(step, work.task_id)
+            await wait_for_task(step, work.task_id)
 
 
 TYPES: Final = (Router(),)

@@ -32,7 +32,7 @@ from scheduler.stacks.types.network.base import (
     DESCRIPTION,
     NAME,
     NetworkType,
-    blaming,
+    at_property,
     first,
     is_decided,
     notes_of,
@@ -96,7 +96,7 @@ def _record(rule: NewRule) -> RuleRecord:
     return new_rule("", "", rule, rule.remote_group)
 
 
-def _wanted(listed: Any, group_id: str, *, stateful: bool) -> dict[Hashable, NewRule]:
+def _wanted_rules(listed: Any, group_id: str, *, stateful: bool) -> dict[Hashable, NewRule]:
     """Return the rules that a group's property `rules` asks for, keyed by their meaning.
 
     Those that a plan does not know yet are left out. A stateful group allows all egress unless a rule is about it.
@@ -133,7 +133,7 @@ async def _group(cloud: Cloud, group_id: str) -> SecurityGroupDetails | None:
 def planned_rules(preview: Preview, group: object) -> list[RuleRecord]:
     """Return the listed rules of a group that the plan creates, as they would be on XCP-ng. Empty for any other group."""
     _, properties = preview.planned(group) or (None, {})
-    wanted = _wanted(properties.get("rules"), str(group), stateful=False)
+    wanted = _wanted_rules(properties.get("rules"), str(group), stateful=False)
     return [_record(each) for each in wanted.values()]
 
 
@@ -156,7 +156,7 @@ class SecurityGroup(NetworkType):
         if len(settings["rules"]) > RULES_MAX:
             raise BadProperty(f"a security group has at most {RULES_MAX} rules", "rules")
         for index, each in enumerate(settings["rules"]):
-            with blaming("rules", index):
+            with at_property("rules", index):
                 _record(_listed_rule(each, "itself"))
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
@@ -166,11 +166,11 @@ class SecurityGroup(NetworkType):
         if properties["stateful"] is (not stateful):
             kind = "stateful" if stateful else "not stateful"
             raise BadProperty(f"this cloud's groups are {kind}; leave it out", "stateful")
-        with blaming("rules"):
-            wanted = _wanted(properties["rules"], "itself", stateful=stateful)
+        with at_property("rules"):
+            wanted = _wanted_rules(properties["rules"], "itself", stateful=stateful)
             if not offer.has_libvirt:
                 check_enforceable(map(_record, wanted.values()))
-        before = _wanted(old.properties["rules"], "itself", stateful=stateful) if old else {}
+        before = _wanted_rules(old.properties["rules"], "itself", stateful=stateful) if old else {}
         return Demand({"security_groups": int(not old), "rules": max(0, len(wanted) - len(before))})
 
     async def read(self, resource: Resource) -> Values | None:
@@ -197,7 +197,7 @@ class SecurityGroup(NetworkType):
         group = await _group(step, step.id)
         if group is None:
             return
-        wanted = _wanted(listed, step.id, stateful=group.stateful)
+        wanted = _wanted_rules(listed, step.id, stateful=group.stateful)
         by_id = {_listed_id(step, _record(each)): each for each in wanted.values()}
         present = {each.record.id: each.record for each in group.rules}
         missing = tuple(key for key in by_id if key not in present)
@@ -220,7 +220,7 @@ class SecurityGroup(NetworkType):
         if outcome is None or group is None:
             return None
         settings = await self.settings(resource, resource.properties)
-        wanted = _wanted(settings["rules"], resource.id, stateful=group.stateful)
+        wanted = _wanted_rules(settings["rules"], resource.id, stateful=group.stateful)
         present = {meaning(each.record): each.record for each in group.rules}
         drift = [f"{_text(_record(each))} is missing" for key, each in wanted.items() if key not in present]
         for key, each in present.items():
@@ -252,7 +252,7 @@ class SecurityGroupRule(NetworkType):
         """Check that the rule's protocol, ports and remote end are valid."""
         _record(_rule(settings, settings["remote_group"]))
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """In a cloud without libvirt hosts, check that XCP-ng can enforce the rule together with its group's others."""
         offer = await offer_of(preview)
         if offer.has_libvirt:
@@ -280,7 +280,7 @@ class SecurityGroupRule(NetworkType):
         rule = _rule(settings, settings["remote_group"])
         await step.ask(requests.AddRule(settings["security_group"], step.project, rule, id=_separate_id(step.id)))
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement allows the same traffic in the same group."""
         own = _rule(found, found["remote_group_id"])
         other = _rule(successor, successor["remote_group"])

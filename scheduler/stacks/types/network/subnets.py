@@ -27,14 +27,14 @@ from scheduler.stacks.types.network.base import (
     ROUTE,
     TAGS,
     NetworkType,
+    api_attributes,
     as_tuple,
-    blaming,
+    at_property,
     first,
     has_changed,
     notes_of,
     offer_of,
     route_of,
-    shown,
     updatable,
     value_specs,
 )
@@ -91,7 +91,7 @@ class Subnet(NetworkType):
         "tenant_id": OWNER,
         "value_specs": value_specs({}),
     }
-    attributes = shown(
+    attributes = api_attributes(
         "name network_id tenant_id allocation_pools gateway_ip host_routes ip_version cidr dns_nameservers enable_dhcp"
     )
     changes_attributes = {"gateway_ip": ("allocation_pools",)}
@@ -116,18 +116,18 @@ class Subnet(NetworkType):
             raise BadProperty("a subnet needs either cidr, or subnetpool with an optional prefixlen")
         if not wanted.cidr:
             return
-        with blaming("cidr"):
+        with at_property("cidr"):
             block = subnets.usable_block(wanted.cidr)
         if block.version != settings["ip_version"]:
             raise BadProperty(f"{block} needs ip_version: {block.version}", "cidr")
         dhcp.check_ipv6_modes(block, wanted.ipv6_address_mode, wanted.ipv6_ra_mode)
         for key in ("gateway_ip", "allocation_pools", "dns_nameservers", "host_routes"):
             if settings[key]:
-                with blaming(key):
+                with at_property(key):
                     alone = _new_subnet(self.merged({key: settings[key]}))
                     subnets.checked_values(block, alone)
 
-    async def foresee(self, preview: Preview, settings: Values, old: Resource | None) -> None:
+    async def check_with_cloud(self, preview: Preview, settings: Values, old: Resource | None) -> None:
         """Check that a new subnet's network is the project's and can carry it, and that no used predecessor overlaps it."""
         network = await network_of(preview, settings["network"])
         offer = await offer_of(preview)
@@ -219,7 +219,7 @@ class Subnet(NetworkType):
         }
         return differences(wanted, {**found, "gateway_ip": gateway or "", "allocation_pools": pools})
 
-    def clashes(self, found: Values, successor: Values) -> bool:
+    def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement's block overlaps this one on the same network."""
         is_beside = successor["network"] == found["network_id"] and bool(successor["cidr"])
         return is_beside and parse_cidr(successor["cidr"]).overlaps(ip_network(found["cidr"]))
