@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 from typing import Any, Final
 
 from scheduler.stacks.hot.advice import unsupported_message
 from scheduler.stacks.hot.definition import Definition, Evaluated
 from scheduler.stacks.hot.errors import BadName, Path, TooLarge, UnknownName, as_list, as_text, prefixed, unknown
 from scheduler.stacks.hot.evaluation import Evaluation, Read
-from scheduler.stacks.hot.graph import ordered
-from scheduler.stacks.hot.limits import Meter, check_properties_size
+from scheduler.stacks.hot.limits import NODE_BYTES, Meter, check_properties_size
 from scheduler.stacks.hot.names import CONSTRAINT_OF, names_in, with_values
 from scheduler.stacks.hot.pacing import paced
 from scheduler.stacks.hot.properties import check_fields
@@ -190,10 +191,34 @@ def dependencies(
                 others = providers.get(key, ())
                 meter.spend(len(others) * 32)
                 optional[name].update(others)
-    order = ordered(required, optional, meter)
+    order = _ordered(required, optional, meter)
     for names in order.values():
         meter.spend(len(names) * _DEPENDENCY_BYTES + sum(map(len, names)))
     return order
+
+
+def _ordered(required: dict[str, set[str]], optional: dict[str, set[str]], meter: Meter) -> dict[str, frozenset[str]]:
+    """Return the dependencies of each resource, in an order that puts a resource after those that it depends on.
+
+    An optional dependency that closes a cycle is dropped. Raises BadProperty for any other cycle. The result does not
+    depend on the order within the sets. It uses no recursion.
+    """
+    edges = {name: sorted(each | (optional[name] - {name})) for name, each in required.items()}
+    while True:
+        edge_count = sum(map(len, edges.values()))
+        meter.spend((len(edges) + edge_count) * NODE_BYTES)
+        try:
+            return {name: frozenset(edges[name]) for name in TopologicalSorter(edges).static_order()}
+        except CycleError as error:
+            cycle = error.args[1][::-1]
+        for name, other in pairwise(cycle):
+            if other not in required[name]:
+                edges[name].remove(other)
+                break
+        else:
+            shortened = cycle if len(cycle) <= 12 else [*cycle[:8], "...", *cycle[-2:]]
+            shown = " -> ".join(shortened)
+            raise BadProperty(f"Circular Dependency Found: {shown}; remove one of these links", "resources", cycle[0])
 
 
 def _links_by_name(
