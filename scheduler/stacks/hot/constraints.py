@@ -29,8 +29,11 @@ _TYPES: Final = {
 
 
 def _is_dns_name(text: str) -> bool:
+    """Whether the text is a valid host name, with or without a final dot."""
+    if len(text) > 255:
+        return False
     labels = text.removesuffix(".").split(".")
-    return len(text) <= 255 and all(re.fullmatch(r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)", each) for each in labels)
+    return all(re.fullmatch(r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)", each) for each in labels)
 
 
 def _is_json(text: str) -> bool:
@@ -114,7 +117,9 @@ def _folded(value: object) -> object:
 
     Heat's clients read YAML themselves, so one side of a comparison may have lost its spelling.
     """
-    return value.lower() if value in ("True", "False") and isinstance(value, str) else value
+    if isinstance(value, str) and value in ("True", "False"):
+        return value.lower()
+    return value
 
 
 def parse_constraints(entry: object, parameter_type: str, meter: Meter) -> list[Constraint]:

@@ -1,4 +1,9 @@
-"""Mistakes in templates, and the words for them."""
+"""Mistakes in templates, and the words for them.
+
+A mistake is raised as a `BadProperty`, which has a path but no file. `Document.error` turns it into a `TemplateError`
+with the file and line, which is what users see. The subclasses of `BadProperty` let callers decide whether a mistake
+counts in a branch that may never be used, and whether the search for further mistakes can go on.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +12,7 @@ from collections.abc import Collection, Iterable
 from itertools import islice
 from typing import Any, Final
 
+from ringstead_common.control_characters import remove_unprintable
 from ringstead_common.syntax_errors import odd_character
 from scheduler.errors import RequestError
 from scheduler.stacks.hot.pacing import paced
@@ -73,7 +79,9 @@ def brief(value: object) -> str:
     text = str(value)
     if len(text) > 120:
         text = f"{text[:117]}..."
-    return text if text.isprintable() and text else repr(text)
+    if text and text.isprintable():
+        return text
+    return repr(text)
 
 
 def kind_of(value: object) -> str:
@@ -101,7 +109,7 @@ def nearest(name: object, known: Iterable[str]) -> str:
     """Return the known name that was probably meant, or an empty string."""
     choices = {each.lower()[:80]: each for each in islice(known, 1000)}
     cutoff = 0.85 if "::" in str(name) else 0.7  # the names of types all begin alike
-    written = "".join(filter(str.isprintable, str(name)[:_SEARCHED_CHARS_MAX])).lower()[:80]
+    written = remove_unprintable(str(name)[:_SEARCHED_CHARS_MAX]).lower()[:80]
     near = difflib.get_close_matches(written, paced(choices), 1, cutoff)
     return choices[near[0]] if near else ""
 

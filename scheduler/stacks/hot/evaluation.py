@@ -273,7 +273,8 @@ class Evaluation:
             if isinstance(value, Unknown):
                 raise Undecided(value)
             try:
-                value = value[str(known(key))] if isinstance(value, dict) else value[int(known(key))]
+                convert = str if isinstance(value, dict) else int
+                value = value[convert(known(key))]
             except (LookupError, TypeError, ValueError):
                 return ""  # as Heat
         return value

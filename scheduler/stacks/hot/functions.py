@@ -101,7 +101,9 @@ def _list_join(arguments: Any, meter: Meter) -> str:
     """Evaluate `list_join`: join the items of one or more lists with a separator."""
     separator, *lists = positional(arguments, 2)
     separator = expect(str, separator)
-    items = [_text(item) for each in lists for item in expect(list, each or None)]
+    items = []
+    for each in lists:
+        items += [_text(item) for item in expect(list, each or None)]
     meter.spend(len(separator) * len(items))
     return separator.join(items)
 
@@ -280,7 +282,8 @@ def _equals(arguments: Any, _: Meter) -> bool:
     """Evaluate `equals`. A resource's reference differs from the empty string even before it is known."""
     left, right = pair = positional(arguments, 2, 2)
     # Nested templates often ask whether they were given a resource.
-    if "" in pair and any(isinstance(each, Unknown) and each.is_reference for each in pair):
+    has_reference = any(isinstance(each, Unknown) and each.is_reference for each in pair)
+    if has_reference and "" in pair:
         return False
     return bool(known(left) == known(right))
 

@@ -85,6 +85,7 @@ class InlineSchema(NestedSchema):
         return path[1:] if path[:1] == ("outputs",) else ()
 
     def has_attribute(self, name: str) -> bool:
+        """Whether the name is `outputs`, `stack_name` or `show`. Inner resources can't be read."""
         return Schema.has_attribute(self, name)
 
     def attribute(self, values: Values, path: Sequence[Any]) -> Any:
@@ -99,7 +100,9 @@ def inline_schema(library: Library[Any], context: Context, name: str, meter: Met
     """Return the schema of an OS::Heat::Stack, by parsing its property `template`. Raises BadProperty and TemplateError."""
     at = ("resources", name, "properties", "template")
     written = context.template.resources[name].get("properties")
-    node = UNKNOWN if isinstance(written, Unknown) else as_map(written, *at[:-1]).get("template")
+    node: Any = UNKNOWN
+    if not isinstance(written, Unknown):
+        node = as_map(written, *at[:-1]).get("template")
     evaluation = Evaluation(context)
     try:
         value = evaluation.value(node, at)

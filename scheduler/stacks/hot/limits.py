@@ -120,6 +120,7 @@ class Total:
 
     @property
     def used(self) -> int:
+        """Return the sum of all shares."""
         return self._limit - self._left
 
     def set(self, key: tuple[str, ...], share: int) -> None:

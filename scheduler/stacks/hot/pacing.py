@@ -78,6 +78,8 @@ class _Resting:
 
 
 class _Current(threading.local):
+    """Each thread's pacer, or None while it runs no paced work."""
+
     pacer: Callable[[int], None] | None = None
 
 

@@ -41,8 +41,10 @@ class Parameter:
             return SCALARS[self.type](value)
         if self.type == "comma_delimited_list":
             return _to_list(value, meter)
+        if not value or not isinstance(value, str):
+            return value
         try:
-            return parse_json(value, meter) if value and isinstance(value, str) else value
+            return parse_json(value, meter)
         except json.JSONDecodeError as error:
             raise BadProperty(f'expected JSON such as {{"key": "value"}} ({error.msg})') from None
 
@@ -72,7 +74,13 @@ class Parameter:
 def _to_list(value: Any, meter: Meter) -> list[Any]:
     """Convert a list, or a text such as `a,b`, to the list of strings of a `comma_delimited_list`. Raises BadProperty."""
     if isinstance(value, list):
-        return [first_unknown(each) or ("" if each is None else str(each)) for each in value]
+        items: list[Any] = []
+        for each in value:
+            if cause := first_unknown(each):
+                items.append(cause)
+            else:
+                items.append("" if each is None else str(each))
+        return items
     if isinstance(value, dict):
         raise mismatch("a list, or a string such as a,b", value)
     meter.spend(str(value).count(",") * NODE_BYTES)

@@ -128,7 +128,9 @@ def _changed(value: Any, path: Path, change: Change) -> Any:
         return {**value, key: _changed(value[key], path[1:], change)}
     if value is None or (isinstance(value, dict) and not _is_call(value)):
         inner = _changed(None, path[1:], change)
-        return value if inner is None else {**(value or {}), key: inner}
+        if inner is None:
+            return value
+        return {**(value or {}), key: inner}
     return UNKNOWN
 
 

@@ -69,7 +69,9 @@ SCALARS: Final[dict[str, Callable[[object], Any]]] = {
 
 def outside(size: float, minimum: float | None, maximum: float | None) -> str:
     """Return the range in words, such as `at least 1`, if `size` is outside it. Else return an empty string."""
-    if (minimum is None or size >= minimum) and (maximum is None or size <= maximum):
+    is_large_enough = minimum is None or size >= minimum
+    is_small_enough = maximum is None or size <= maximum
+    if is_large_enough and is_small_enough:
         return ""
     if minimum is None:
         return f"at most {maximum}"

@@ -120,6 +120,7 @@ class _File(Reader):
         fractions = (each for each in numbers if not each[1].lstrip("-").isdigit())
 
         def fraction(written: str) -> Any:
+            """Parse the next number with a fraction or an exponent, and note its place."""
             return self._unquoted_or_value(written, float(written), next(fractions).end())
 
         data = metered_json(text, json.JSONDecoder(parse_float=fraction), Meter(meter.limit_bytes))

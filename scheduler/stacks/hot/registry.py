@@ -1,4 +1,9 @@
-"""An environment's `resource_registry`, as one stack of a tree sees it."""
+"""An environment's `resource_registry`, as one stack of a tree sees it.
+
+A registry maps the name of a type to another type or to a template, also by a prefix such as `OS::Old::*`. Under
+`resources` it has entries for single resources, by name or pattern, which nest as the stacks do. A resource's own
+mapping comes first, then the one for its type, then the longest prefix.
+"""
 
 from __future__ import annotations
 

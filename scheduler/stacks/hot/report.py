@@ -70,4 +70,5 @@ def _parameter(parameter: Parameter, default: Any, value: Any) -> dict[str, Any]
 
 
 def _camel_case(name: str) -> str:
+    """Turn `allowed_values` into `AllowedValues`."""
     return name.title().replace("_", "")

@@ -1,4 +1,11 @@
-"""Evaluates the resources of one stack, and finds their order. Everything here raises BadProperty."""
+"""Evaluates the resources of one stack, and finds their order. Everything here raises BadProperty.
+
+Problem: a resource may depend on another without naming it, and under a condition that is not decided yet.
+
+Idea: a dependency is required or optional. `depends_on` and the reads that are certain are required. Reads in an
+undecided branch, references by name and `Schema.waits_for` are optional, as are all of a resource that may not exist.
+An optional dependency gives way if it would close a cycle.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +50,8 @@ def evaluate_resource(definition: Definition[Any], body: Values, evaluation: Eva
     given = _section(body, (*at, "properties"), evaluation)
     metadata = _section(body, (*at, "metadata"), evaluation)
     policy = _section(body, (*at, "update_policy"), evaluation)
-    policy_fields = schema.update_policy if definition.type and schema.properties is not None else None
+    is_checked_type = definition.type and schema.properties is not None
+    policy_fields = schema.update_policy if is_checked_type else None
     if isinstance(schema, NestedSchema) and isinstance(given, dict):
         given = schema.with_empty_values(given, is_lax=is_lax)
     if not schema.takes_large_values:

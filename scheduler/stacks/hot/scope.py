@@ -258,6 +258,7 @@ class Scope(Generic[S]):
         return evaluation.reads
 
     def is_secret_output(self, name: str) -> bool:
+        """Whether an output reads a hidden parameter or a secret attribute."""
         return self.secrets.in_output(name)
 
     def is_secret_attribute(self, name: str, path: Sequence[Any] | None) -> bool:
@@ -408,7 +409,8 @@ class Scope(Generic[S]):
         Its path begins at the top of the template. A member's mistake is reported in its group.
         """
         error.args = (self.redact(str(error)),)
-        name = str(error.path[1]) if len(error.path) > 1 and error.path[0] == "resources" else ""
+        is_in_resource = len(error.path) > 1 and error.path[0] == "resources"
+        name = str(error.path[1]) if is_in_resource else ""
         properties = self.drafts[name].values.properties if name in self.drafts else {}
         secrets = self._secret_values(name, properties)
         if below(self.secrets.places.get(name, ()), "properties") and not self.resources[name].secret:

@@ -165,10 +165,13 @@ def _secret_properties(schema: Schema, properties: Values, places: Iterable[Path
     """Return the names of the properties that are declared secret, or that hold one of the secret `places`."""
     fields = schema.properties or {}
     used = below(places, "properties")
-    if any(not path or (path[0] in FUNCTIONS and path[0] not in properties) for path in used):
-        return frozenset(properties)
-    marked = [name for name, value in properties.items() if value is not None and _is_marked(fields.get(name), value)]
-    return frozenset([*marked, *(current_name(fields, path[0]) for path in used)])
+    for path in used:
+        # A function that gives the whole map may put the secret into any property.
+        if not path or (path[0] in FUNCTIONS and path[0] not in properties):
+            return frozenset(properties)
+    declared = [name for name, value in properties.items() if _is_marked(fields.get(name), value)]
+    given_secrets = [current_name(fields, path[0]) for path in used]
+    return frozenset(declared + given_secrets)
 
 
 def _is_marked(field: Property | None, value: Any) -> bool:

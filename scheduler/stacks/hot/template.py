@@ -6,6 +6,7 @@ from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ringstead_common.control_characters import remove_unprintable
 from scheduler.stacks.hot.document import Document
 from scheduler.stacks.hot.errors import (
     Path,
@@ -188,7 +189,7 @@ def _section(data: Values, section: str) -> dict[str, Any]:
             advice = character_advice(name) or "remove the tab or line break"
             error = UnknownName(f"{rule}; {advice}", section, name)
             error.name = name
-            error.meant = "".join(filter(str.isprintable, name))
+            error.meant = remove_unprintable(name)
             raise error
     return found
 

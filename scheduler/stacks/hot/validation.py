@@ -1,4 +1,8 @@
-"""Checks a whole tree of stacks before anything is changed, and lists what only the cloud can check."""
+"""Checks a whole tree of stacks before anything is changed, and lists what only the cloud can check.
+
+Idea: a nested stack is checked through its sample, so a group costs one member whatever its size. A name or id of
+something in the cloud becomes a `Lookup`, which the caller resolves. So nothing here does I/O.
+"""
 
 from __future__ import annotations
 

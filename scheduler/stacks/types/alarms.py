@@ -127,12 +127,14 @@ class _Alarm(ResourceType):
         return Demand({} if old else {"alarms": 1})
 
     async def create(self, step: Step) -> Outcome:
+        """Create the alarm, under a name made from those of the stack and the resource."""
         settings = await self._resolved(step)
         name = f"{step.stack_name[:120]}-{step.name[:120]}-{step.id[-12:]}"  # as in Heat, where scripts look for it
         await step.ask(CreateAlarm(name, step.project, settings, any_name=True, id=step.id))
         return Outcome()
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        """Send all of the alarm's settings again."""
         settings = await self._resolved(step)
         await step.ask(UpdateAlarm(step.id, step.project, settings))
         return Outcome()

@@ -232,7 +232,9 @@ class Instance(ResourceType):
         """Delete the instance, and wait until it is gone."""
 
         async def is_gone() -> bool | None:
-            return True if await _details(step) is None else None
+            """Return True once the instance is gone, else None."""
+            details = await _details(step)
+            return True if details is None else None
 
         if not await is_gone():
             await or_none(step.ask(DeleteDatabase(step.id, step.project)))
@@ -331,7 +333,8 @@ async def _change_contents(step: Step, old: Values) -> None:
     target = (step.id, step.project)
     wanted = _by_name(step.properties, "databases")
     present = {each.name for each in await step.ask(contents.ListLogicalDatabases(*target))}
-    if added := tuple(_database(each) for name, each in wanted.items() if name not in present):
+    added = tuple(_database(each) for name, each in wanted.items() if name not in present)
+    if added:
         await step.ask(contents.AddLogicalDatabases(*target, added))
     await _change_users(step, old)
     if not step.is_rollback:

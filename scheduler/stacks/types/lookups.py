@@ -103,7 +103,10 @@ async def resolve(cloud: Cloud, constraint: str, name: str | None) -> str:
 
     Raises ServiceError, as `find` does.
     """
-    return str((await find(cloud, constraint, name)).id) if name else ""
+    if not name:
+        return ""
+    record = await find(cloud, constraint, name)
+    return str(record.id)
 
 
 async def find(cloud: Cloud, constraint: str, name: str) -> Any:
@@ -145,7 +148,9 @@ def shown_name(record: Any) -> str:
 
 def _advice(name: str, records: Iterable[Any]) -> str:
     """Return the end of a message about an unknown name: a similar name, or the few that exist. It may be empty."""
-    names = [] if UUID.fullmatch(name) else sorted({shown_name(each) for each in records} - {""})
+    if UUID.fullmatch(name):
+        return ""
+    names = sorted({shown_name(each) for each in records} - {""})
     if near := difflib.get_close_matches(short(name), names, n=1):
         return f"; did you mean {near[0]!r}?"
     return f"; use one of {', '.join(names)}" if 0 < len(names) <= NAMES_SHOWN_MAX else ""
@@ -176,6 +181,7 @@ async def ask_with_retries(step: Step, request: Request[T], cause: type[Exceptio
     deadline_s = step.now_s() + PATIENCE_S
 
     async def attempt() -> T | None:
+        """Send the request once. Return None if it is to be repeated."""
         try:
             return await step.ask(request)
         except ServiceError as error:

@@ -72,8 +72,10 @@ def evaluate(node: Node, current: Any, meter: Meter) -> Any:
         raise BadProperty(f"{_title(node.name)} finds no such key or item; check the data", "expression") from None
     except (ValueError, OverflowError):
         raise BadProperty(f"{_title(node.name)} can't use the value that it got", "expression") from None
-    if isinstance(result, int | float) and not (abs(result) < _NUMBER_MAX and math.isfinite(result)):
-        raise TooLarge("a number in an expression can have 18 digits", "expression")
+    if isinstance(result, int | float):
+        is_in_range = abs(result) < _NUMBER_MAX and math.isfinite(result)
+        if not is_in_range:
+            raise TooLarge("a number in an expression can have 18 digits", "expression")
     return result
 
 

@@ -121,6 +121,7 @@ def _converted(kind: Callable[[Any], Any], _: Meter, value: Any) -> Any:
 
 
 def _round(_: Meter, value: Any, digits: Any = 0) -> Any:
+    """Round a number to so many digits after the point."""
     if abs(_exactly(int, digits)) > _DIGITS_MAX:
         raise ValueError
     return round(_number(value), digits)
@@ -150,6 +151,7 @@ def _join(meter: Meter, first: Any, second: Any) -> str:
 
 
 def _replace(meter: Meter, text: Any, old: Any, new: Any) -> str:
+    """Replace each occurrence of `old` in a text by `new`."""
     whole = _exactly(str, text)
     meter.spend(whole.count(_exactly(str, old)) * len(_exactly(str, new)))
     return whole.replace(old, new)
@@ -170,6 +172,7 @@ def _substring(_: Meter, text: Any, start: Any, length: Any = -1) -> str:
 
 
 def _len(_: Meter, value: Any) -> int:
+    """Return the length of a string, list or map."""
     if not isinstance(value, str | list | dict):
         raise WrongType
     return len(value)
@@ -190,7 +193,9 @@ def _sum(meter: Meter, items: Any, initial: Any = _NONE_GIVEN) -> Any:
         meter.spend(len(total) * 8 if isinstance(total, str | list | dict) else 0)
         return _add(meter, total, item)
 
-    values = _exactly(list, items) if initial is _NONE_GIVEN else [initial, *_exactly(list, items)]
+    values = _exactly(list, items)
+    if initial is not _NONE_GIVEN:
+        values = [initial, *values]
     return reduce(add, values[1:], values[0])
 
 

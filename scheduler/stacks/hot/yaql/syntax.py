@@ -43,6 +43,8 @@ _UNARY: Final = {"not": 3, "-": 7, "+": 7}
 
 @dataclass(frozen=True, slots=True)
 class Constant:
+    """A node that is a number, a string, a boolean or null."""
+
     value: Any
     depth: int = 0
 
@@ -63,6 +65,8 @@ Node = Constant | Call
 
 
 class _Token(NamedTuple):
+    """A piece of an expression. `kind` is the name of its group in `_TOKEN`."""
+
     kind: str
     text: str
     position: int
@@ -100,7 +104,9 @@ def _unescaped(literal: str) -> str:
 def _character(escape: re.Match[str]) -> str:
     """Return the character that a backslash escape stands for."""
     digits = escape[0][1:]
-    return chr(int(digits, 8)) if digits.isdigit() else escape[0].encode().decode("unicode-escape")
+    if digits.isdigit():
+        return chr(int(digits, 8))
+    return escape[0].encode().decode("unicode-escape")
 
 
 class _Parser:

@@ -174,4 +174,6 @@ async def _delete(step: Step, *, purge: bool) -> bool:
     """Ask for the bucket's deletion, and return whether it is gone. With `purge`, its objects are deleted too."""
     request = DeleteBucket(_name(step), step.project, step.id, purge)
     is_gone = await or_none(step.ask(request))  # None if somebody else deletes it during the request
-    return await step.ask(request) if is_gone is None else is_gone
+    if is_gone is None:
+        is_gone = await step.ask(request)
+    return is_gone

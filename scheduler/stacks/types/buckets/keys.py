@@ -54,6 +54,7 @@ class BucketKey(ResourceType):
         return Outcome(last.attributes, access_key, differences=differences, fault=fault)
 
     async def delete(self, step: Step) -> None:
+        """Delete the key together with its IAM user."""
         await step.ask(DeleteBucketKey(_user(step), step.project))
 
 

@@ -29,6 +29,7 @@ class HostAggregate(ResourceType):
     }
 
     def validate(self, properties: Values) -> None:
+        """Check the aggregate's metadata. Raises BadProperty."""
         steps.check_metadata(properties)
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
@@ -37,6 +38,7 @@ class HostAggregate(ResourceType):
         return Demand()
 
     async def create(self, step: Step) -> Outcome:
+        """Create the aggregate unless it exists, and then give it its zone, metadata and hosts."""
         if await _read(step) is None:
             await step.ask(CreateAggregate(step.properties["name"], id=step.id))
         return await self.update(step, {}, set())

@@ -61,10 +61,12 @@ class BackupSchedule(ResourceType):
         return Outcome()
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        """Send all of the schedule's settings again."""
         await step.ask(SetSchedule(step.id, step.project, await _settings(step)))
         return Outcome()
 
     async def delete(self, step: Step) -> None:
+        """Delete the schedule. Its backups stay."""
         await or_none(step.ask(DeleteSchedule(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:

@@ -85,6 +85,7 @@ class WebImage(ResourceType):
         await or_none(step.ask(DeleteImage(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Return an empty outcome if the image still exists, else None. It compares nothing."""
         image = await or_none(resource.ask(ShowImage(resource.id, resource.project)))
         return Outcome() if image else None
 

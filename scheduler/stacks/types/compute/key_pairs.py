@@ -60,6 +60,7 @@ class KeyPair(ResourceType):
         await or_none(step.ask(DeleteKeyPair(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Return the key pair's last attributes and its name, or None if it is gone."""
         pair = await or_none(resource.ask(ShowKeyPair(resource.id, resource.project)))
         if pair is None:
             return None

@@ -52,6 +52,7 @@ class ServerGroup(ResourceType):
         await or_none(step.ask(DeleteGroup(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Return an empty outcome if the group still exists, else None. It compares nothing."""
         groups = await resource.ask(ListGroups(resource.project, resource.id))
         return Outcome() if groups else None
 

@@ -175,7 +175,10 @@ async def wiring(preview: Preview, properties: Values) -> list[Draft]:
             wanted = {"subnet": each["subnet"], "ip_address": each["fixed_ip"]}
             draft = await port_draft(preview, port, each["network"], [wanted])
             extra = each["port_extra_properties"] or {}
-            drafts.append(with_extras(draft, extra) if isinstance(extra, dict) else replace(draft, is_certain=False))
+            if isinstance(extra, dict):
+                drafts.append(with_extras(draft, extra))
+            else:
+                drafts.append(replace(draft, is_certain=False))
             drafts.append(PortDraft(preview.key, port=port))
         if each["floating_ip"]:
             floating = await preview.key_of("neutron.floatingip", each["floating_ip"])
@@ -295,9 +298,11 @@ async def release(step: Step, successor: Values) -> None:
     macs = {nic.extra.get("mac_address", "").lower() for nic in nics}
     ports = await _ports(step, step.data.get("nics", ()))
     for key, port in ports.items():
-        clashes = port.record.mac in macs or any(nic.address and nic.suits(port) for nic in nics)
-        if clashes or any(nic.port == key for nic in nics):
-            await _remove(step, port, delete=clashes and key in step.data["own_ports"])
+        has_wanted_address = any(nic.address and nic.suits(port) for nic in nics)
+        conflicts = port.record.mac in macs or has_wanted_address
+        is_named = any(nic.port == key for nic in nics)
+        if conflicts or is_named:
+            await _remove(step, port, delete=conflicts and key in step.data["own_ports"])
 
 
 async def delete(step: Step) -> None:

@@ -64,7 +64,8 @@ class Server(ResourceType):
         if known(properties["personality"]):
             raise BadProperty("personality is not supported: use write_files in a cloud-config", "personality")
         try:
-            check_tags([each for each in known(properties["tags"]) or () if isinstance(each, str)])
+            tags = known(properties["tags"]) or ()
+            check_tags([each for each in tags if isinstance(each, str)])
         except RequestError as error:
             raise BadProperty(str(error), "tags") from None
         _check_user_data(known(properties["user_data"]) or "")
@@ -310,7 +311,8 @@ async def _placement(cloud: Cloud, properties: Values, devices: Iterable[BlockDe
     }
     for hint, name in (("same_host", "same_host_as"), ("different_host", "different_host_from")):
         servers = hints[hint] if isinstance(hints.get(hint), list) else [hints.get(hint)]
-        fields[name] = tuple([await resolve(cloud, "nova.server", str(each)) for each in servers if known(each)])
+        ids = [await resolve(cloud, "nova.server", str(each)) for each in servers if known(each)]
+        fields[name] = tuple(ids)
     return fields
 
 

@@ -86,6 +86,7 @@ async def checked(cloud: Cloud, need: Need) -> tuple[Need]:
 
 
 async def show_server(cloud: Cloud, server_id: str) -> ServerDetails:
+    """Return a server's details as they are now. Raises ServiceError: NOT_FOUND."""
     return (await cloud.ask(ShowServer(server_id, cloud.project)))[0]
 
 

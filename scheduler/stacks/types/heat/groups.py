@@ -146,6 +146,7 @@ async def _until_healthy(step: Step, names: Sequence[str], timeout_s: float) -> 
     problems = ["its state could not be read"]
 
     async def poll() -> bool | None:
+        """Note the members' problems. Return True if there are none, else None."""
         states = await step.read_members(names)
         problems.clear()
         for name, each in states.items():

@@ -90,6 +90,7 @@ class AutoScalingGroup(Group):
     }
 
     def has_attribute(self, name: str) -> bool:
+        """Whether the name is one of the group's attributes, or begins with `resource.` to read a member."""
         return super().has_attribute(name) or name.startswith("resource.")
 
     def validate(self, properties: Values) -> None:

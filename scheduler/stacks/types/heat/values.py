@@ -184,15 +184,18 @@ class TestResource(ResourceType):
         return causes
 
     async def create(self, step: Step) -> Outcome:
+        """Wait for as long as the properties say, and then succeed or fail as they say."""
         await _wait(step, "create")
         return _result(step)
 
     async def update(self, step: Step, old: Values, changed: Set[str]) -> Outcome:
+        """Wait if the value changes, and then succeed or fail as the properties say."""
         if "value" in changed:
             await _wait(step, "update")
         return _result(step)
 
     async def delete(self, step: Step) -> None:
+        """Wait for as long as the properties say. There is nothing to delete."""
         await _wait(step, "delete")
 
 

@@ -154,6 +154,7 @@ class WaitCondition(ResourceType):
         timeout_s = step.properties["timeout"]
 
         async def poll() -> Values | None:
+            """Return the handle's signals once there are enough, else None."""
             signals = await _successes(step)
             return signals if len(signals) >= count else None
 

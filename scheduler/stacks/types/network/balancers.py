@@ -176,6 +176,7 @@ class LoadBalancer(OctaviaType):
         """Create the load balancer, and wait until it is active. Raises ResourceFailed if it fails."""
 
         async def running() -> bool | None:
+            """Return True once the load balancer is active, else None. Raises ResourceFailed if it has failed."""
             found = await _balancer(step, step.id)
             if found.provisioning is Provisioning.ERROR:
                 raise ResourceFailed(found.problem)
@@ -203,6 +204,7 @@ class LoadBalancer(OctaviaType):
         return (found["vip_subnet_id"], found["vip_address"]) == (successor["vip_subnet"], successor["vip_address"])
 
     async def delete(self, step: Step) -> None:
+        """Delete the load balancer, without a cascade: its listeners and pools must be gone."""
         await or_none(step.ask(requests.DeleteBalancer(step.id, step.project, cascade=False)))
 
 

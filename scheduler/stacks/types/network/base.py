@@ -233,8 +233,11 @@ class NetworkType(ResourceType):
         """Return the properties that force a replacement. A setting that changes through `value_specs` counts as that."""
         before = self.merged(old)
         after = self.merged(new)
-        fixed = {key for key, each in self._fields.items() if each.on_change == "replace" and before[key] != after[key]}
-        return {key if key in changed else "value_specs" for key in fixed}
+        causes = set()
+        for key, each in self._fields.items():
+            if each.on_change == "replace" and before[key] != after[key]:
+                causes.add(key if key in changed else "value_specs")
+        return causes
 
     async def demand(self, preview: Preview, properties: Values, old: Resource | None) -> Demand:
         """Check the owner and the references, run `check_with_cloud`, and count a creation toward the type's quotas."""

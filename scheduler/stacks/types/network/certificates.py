@@ -138,7 +138,9 @@ class Secret(ResourceType):
             found = await or_none(resource.ask(ShowStackSecret(resource.id, resource.project)))
             return last if found else None
         is_in_stack = resource.data.get("is_certificate") is False
-        return last if is_in_stack or await _is_stored(resource) else None
+        if is_in_stack or await _is_stored(resource):
+            return last
+        return None
 
 
 class CertificateContainer(ResourceType):
@@ -166,6 +168,7 @@ class CertificateContainer(ResourceType):
         await or_none(step.ask(DeleteCertificate(step.id, step.project)))
 
     async def observe(self, resource: Resource, last: Outcome) -> Outcome | None:
+        """Return the container's attributes, or None if the key manager no longer has its certificate."""
         return _container_outcome(resource) if await _is_stored(resource) else None
 
 

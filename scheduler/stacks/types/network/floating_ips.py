@@ -137,6 +137,7 @@ class FloatingIp(_Routed):
         await self.make(step, {**settings, **earlier})
 
     async def delete(self, step: Step) -> None:
+        """Disassociate the floating IP, and release its address."""
         await or_none(step.ask(requests.DeleteFloatingIp(step.id, step.project, detach=True)))
 
 

@@ -149,7 +149,8 @@ class Net(NetworkType):
         needs_free_vlan = draft.vlan and not old and not _is_provider_network(settings)
         if needs_free_vlan and not offer.has_free_vlan:
             raise BadProperty("this cloud has no free VLAN for projects; use a shared network, or ask an administrator")
-        is_on_libvirt = offer.has_libvirt if draft.vni or _is_provider_network(settings) else offer.is_libvirt_only
+        one_host_suffices = draft.vni or _is_provider_network(settings)
+        is_on_libvirt = offer.has_libvirt if one_host_suffices else offer.is_libvirt_only
         asked = {"vxlan": draft.vni, "mtu": draft.mtu, "admin_state_up": not settings["admin_state_up"]}
         for feature, is_asked in asked.items():
             if is_asked and not is_on_libvirt:

@@ -136,7 +136,9 @@ async def check_address(preview: Preview, wanted: WantedAddress) -> None:
 async def port_draft(preview: Preview, key: str, network: object, fixed_ips: object) -> PortDraft:
     """Draft for a plan a port, or the like, with these `fixed_ips` on a network. It is not certain if one is not known."""
     draft = PortDraft(key, await preview.key_of("neutron.network", network))
-    if not isinstance(fixed_ips, list | None) or not all(isinstance(each, dict) for each in fixed_ips or ()):
+    if not isinstance(fixed_ips, list | None):
+        return replace(draft, is_certain=False)
+    if not all(isinstance(each, dict) for each in fixed_ips or ()):
         return replace(draft, is_certain=False)
     addresses = []
     for each in fixed_ips or ():

@@ -48,13 +48,16 @@ async def check_external(preview: Preview, reference: Any, *path: str) -> None:
 
 async def router_of(cloud: Cloud, router_id: str | None) -> RouterDetails | None:
     """Return the router with this id. None if it is gone, or no id is given."""
-    return await first(cloud, requests.ListRouters(cloud.project, router_id)) if router_id else None
+    if not router_id:
+        return None
+    return await first(cloud, requests.ListRouters(cloud.project, router_id))
 
 
 async def idle_router(step: Step, router_id: str) -> RouterDetails:
     """Wait until a router has no task and its VM can take a NIC, and return it. Raises ServiceError: NOT_FOUND."""
 
     async def poll() -> RouterDetails | None:
+        """Return the router if it has no task and is not starting, else None."""
         is_busy = await step.ask(ListTasks(project=step.project, subject=router_id))
         found = await step.ask(requests.ShowRouter(router_id, step.project))
         return None if is_busy or found.starting else found
@@ -65,7 +68,10 @@ async def idle_router(step: Step, router_id: str) -> RouterDetails:
 def _gateway(settings: Values) -> Gateway:
     """Return the external network and addresses in a router's settings. The `Gateway` is empty if it has none."""
     info = settings[GATEWAY]
-    return Gateway(info["network"], *wanted_addresses(info["external_fixed_ips"])) if info else Gateway()
+    if not info:
+        return Gateway()
+    addresses = wanted_addresses(info["external_fixed_ips"])
+    return Gateway(info["network"], *addresses)
 
 
 def _has_snat(settings: Values) -> bool:
@@ -178,6 +184,7 @@ class Router(NetworkType):
         return [replace(draft, role="gateway")]
 
     async def read(self, resource: Resource) -> Values | None:
+        """Return the router's attributes, or None if it is gone."""
         found = await router_of(resource, resource.id)
         return router_view(found) if found else None
 
@@ -224,7 +231,8 @@ class Router(NetworkType):
 
     def conflicts_with(self, found: Values, successor: Values) -> bool:
         """Whether the replacement asks for one of the router's external addresses."""
-        held = {each["ip_address"] for each in found[GATEWAY]["external_fixed_ips"]} if found[GATEWAY] else set()
+        addresses = found[GATEWAY]["external_fixed_ips"] if found[GATEWAY] else []
+        held = {each["ip_address"] for each in addresses}
         return any(each.address in held for each in _gateway(successor).addresses)
 
     async def release_conflicts(self, step: Step, found: Values, successor: Values) -> None:

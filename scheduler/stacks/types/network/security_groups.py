@@ -174,6 +174,7 @@ class SecurityGroup(NetworkType):
         return Demand({"security_groups": int(not old), "rules": max(0, len(wanted) - len(before))})
 
     async def read(self, resource: Resource) -> Values | None:
+        """Return the group's attributes with its rules, or None if it is gone."""
         found = await _group(resource, resource.id)
         return group_view(found) if found else None
 
@@ -203,6 +204,7 @@ class SecurityGroup(NetworkType):
         missing = tuple(key for key in by_id if key not in present)
 
         def is_own(rule: RuleRecord) -> bool:
+            """Whether a rule came from the group's list, equals a listed one, or is a default of a new group."""
             return is_new or rule.id == _listed_id(step, rule) or meaning(rule) in wanted
 
         removed = tuple(key for key, each in present.items() if is_own(each) and key not in by_id)

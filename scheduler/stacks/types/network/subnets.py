@@ -140,7 +140,9 @@ class Subnet(NetworkType):
         has_dhcp = settings["enable_dhcp"] and (network.vni or offer.is_libvirt_only)
         if (settings["ipv6_address_mode"] or settings["ipv6_ra_mode"]) and not has_dhcp:
             raise BadProperty("IPv6 modes need DHCP, which only libvirt hosts serve; leave them out")
-        found = await first(preview, requests.ListNetworks(preview.project, network.id)) if network.id else None
+        if not network.id:  # it is planned, and so has no subnets
+            return
+        found = await first(preview, requests.ListNetworks(preview.project, network.id))
         if not found:
             return
         for each in found.subnets:
@@ -170,6 +172,7 @@ class Subnet(NetworkType):
         return [replace(draft, wanted=_new_subnet(settings), has_dhcp=settings["enable_dhcp"] and is_served)]
 
     async def read(self, resource: Resource) -> Values | None:
+        """Return the subnet's attributes, or None if it is gone."""
         found = await first(resource, requests.ListSubnets(resource.project, resource.id))
         return subnet_view(found) if found else None
 
