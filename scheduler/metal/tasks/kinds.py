@@ -69,7 +69,7 @@ def _after_failure(task: TaskRecord, data: MachineData, machine: MachineRecord |
     """
     is_restored = task.data.held is not None or task.data.was_held or data.is_outdated
     state = MachineState(data.fails_as)
-    fault = "it was aborted" if task.error == "cancelled" else task.error
+    fault = "it was aborted" if task.cancelled else task.error
     if data.earlier.state in _IN_USE and machine and machine.written_by != data.nonce:
         state = data.earlier.state
         if data.key and not is_restored:
