@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +16,7 @@ from ringstead.settings.sizes import size_text
 from scheduler.requests.machines import ListMachines, ListNewcomers, ShowMachine, ShowMachineLog
 
 if TYPE_CHECKING:
+    from ringstead.commands.cloud.printing import ColumnsOf
     from scheduler.answers.as_json.machines import InventoryJson, MachineJson, NewcomerJson
 
 _MODULES: Final = ("enrolment", "checking", "power", "deployment", "joining", "netboot")
@@ -27,7 +27,7 @@ _SECTIONS: Final = {
     "Install": "join deploy undeploy abort log",
     "Power": "power boot-device",
 }
-_COLUMNS: Final[Mapping[str, Callable[[MachineJson], object]]] = {
+_COLUMNS: Final[ColumnsOf[MachineJson]] = {
     "NAME": lambda each: each["record"]["name"],
     "STATE": lambda each: _state_text(each),
     "POWER": lambda each: each["record"]["power"],
@@ -37,7 +37,7 @@ _COLUMNS: Final[Mapping[str, Callable[[MachineJson], object]]] = {
     "DISKS": lambda each: _hardware_cell(each, "DISKS"),
     "BMC": lambda each: each["bmc"]["url"] if each["bmc"] else "",
 }
-_NEWCOMER_COLUMNS: Final[Mapping[str, Callable[[NewcomerJson], object]]] = {
+_NEWCOMER_COLUMNS: Final[ColumnsOf[NewcomerJson]] = {
     "KEY": lambda each: each["key"],
     "MAC": lambda each: safe_text(each["inventory"]["boot_mac"]),
     "PRODUCT": lambda each: safe_text(f"{each['inventory']['vendor']} {each['inventory']['product']}".strip()),
