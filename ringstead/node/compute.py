@@ -45,6 +45,8 @@ FOLDER_MODE: Final = 0o2750
 PROBE_S: Final = 180.0
 """At its first connection, libvirt starts each emulator to ask what it can do."""
 REPORT_S: Final = 20.0
+_LIBVIRT_FAILED: Final = 3
+"""The probe's exit status after an error of libvirt."""
 _PACKAGED: Final = "/usr/lib/ringstead"
 _WORDS: Final = {"kvm": "KVM", "xen": "Xen", "emulation": "emulation, which is slow"}
 
@@ -173,7 +175,7 @@ def _probe(config: ComputeConfig, user: pwd.struct_passwd, groups: list[int]) ->
         raise RingsteadError(
             f"the user {user.pw_name} may not use libvirt: run `usermod -aG libvirt,libvirt-qemu {user.pw_name}`"
         )
-    if "does not answer" in why:
+    if done.returncode == _LIBVIRT_FAILED:
         raise RingsteadError(f"{why}; install libvirt-daemon-system, and start libvirtd")
     raise RingsteadError(why)
 
