@@ -5,13 +5,16 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject
+from scheduler.requests.base import AnswerJson, InProject
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import DatabaseUserJson, LogicalDatabaseJson
     from scheduler.answers.databases import DatabaseUser, LogicalDatabase, NewUser
 
 
-class ListDatabaseUsers(InProject["tuple[DatabaseUser, ...]"], action="database.user-list"):
+class ListDatabaseUsers(
+    InProject["tuple[DatabaseUser, ...]", AnswerJson["list[DatabaseUserJson]"]], action="database.user-list"
+):
     """The users that can log in, without the superuser."""
 
 
@@ -37,7 +40,9 @@ class DeleteDatabaseUser(InProject[None], action="database.user-delete"):
     user: str
 
 
-class ListLogicalDatabases(InProject["tuple[LogicalDatabase, ...]"], action="database.db-list"):
+class ListLogicalDatabases(
+    InProject["tuple[LogicalDatabase, ...]", AnswerJson["list[LogicalDatabaseJson]"]], action="database.db-list"
+):
     """Without the templates and `postgres`."""
 
 

@@ -9,9 +9,18 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, Resource
+from scheduler.requests.base import AnswerJson, InProject, Request, Resource
 
 if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import (
+        ConfigurationDetailsJson,
+        DatabaseBackupRecordJson,
+        DatabaseDetailsJson,
+        DatabasePartJson,
+        DatastoreJson,
+        FoundRepositoryJson,
+        RepositoryRecordJson,
+    )
     from scheduler.answers.databases import (
         ConfigurationDetails,
         DatabaseDetails,
@@ -23,7 +32,7 @@ if TYPE_CHECKING:
     from scheduler.records.applications.databases import DatabaseBackupRecord, DatabasePart, RepositoryRecord
 
 
-class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):
+class CreateDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.create"):
     """A new instance. With `source` or `backup` it is a restore, and what is left out is as in the old instance.
 
     That does not hold for `is_public`; nor, in a cloud from before 0.5, for `size_bytes_max` and the schedules.
@@ -64,7 +73,9 @@ class CreateDatabase(InProject["DatabaseDetails"], action="database.create"):
     id: str = field(default="", kw_only=True)
 
 
-class ListDatabases(Request["tuple[DatabaseDetails, ...]"], action="database.list"):
+class ListDatabases(
+    Request["tuple[DatabaseDetails, ...]", AnswerJson["list[DatabaseDetailsJson]"]], action="database.list"
+):
     """All instances, or those of a project. The scratch instances of test restores are left out."""
 
     project: str = ""
@@ -73,7 +84,9 @@ class ListDatabases(Request["tuple[DatabaseDetails, ...]"], action="database.lis
     """Only the instance that this server, volume or port is a part of."""
 
 
-class ListDatabaseParts(Request["tuple[DatabasePart, ...]"], action="database.part-list"):
+class ListDatabaseParts(
+    Request["tuple[DatabasePart, ...]", AnswerJson["list[DatabasePartJson]"]], action="database.part-list"
+):
     """The parts of all instances, or of those of a project. Also those of test restores."""
 
     project: str = ""
@@ -81,7 +94,7 @@ class ListDatabaseParts(Request["tuple[DatabasePart, ...]"], action="database.pa
     """Only the parts among these ids."""
 
 
-class ShowDatabase(Request["DatabaseDetails"], action="database.show"):
+class ShowDatabase(Request["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.show"):
     """An instance. With `wait_s`, it first waits that long, 20 s at most, for another stage or the end of its change."""
 
     name: str
@@ -89,7 +102,7 @@ class ShowDatabase(Request["DatabaseDetails"], action="database.show"):
     wait_s: float = 0.0
 
 
-class UpdateDatabase(InProject["DatabaseDetails"], action="database.set"):
+class UpdateDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.set"):
     """None stays as it is. A setting of None goes back to its default, and an empty `configuration` is detached."""
 
     new_name: str | None = None
@@ -104,18 +117,18 @@ class UpdateDatabase(InProject["DatabaseDetails"], action="database.set"):
     any_name: bool = False
 
 
-class RestartDatabase(InProject["DatabaseDetails"], action="database.restart"):
+class RestartDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.restart"):
     """Restart PostgreSQL, or the whole server if its guest does not answer."""
 
 
-class ResizeDatabase(InProject["DatabaseDetails"], action="database.resize"):
+class ResizeDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.resize"):
     """Another flavor, which restarts it; a larger disk; or both."""
 
     flavor: str = ""
     size_bytes: int = 0
 
 
-class UpgradeDatabase(InProject["DatabaseDetails"], action="database.upgrade"):
+class UpgradeDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.upgrade"):
     """Move to the newest image of `version`, by default its own.
 
     A newer major version is a new instance `new_name`, which is then the answer.
@@ -125,34 +138,39 @@ class UpgradeDatabase(InProject["DatabaseDetails"], action="database.upgrade"):
     new_name: str = ""
 
 
-class DeleteDatabase(InProject["DatabaseDetails"], action="database.delete"):
+class DeleteDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.delete"):
     """Its backups stay until their retention ends. With `force`, log that is not archived yet is lost."""
 
     force: bool = False
 
 
-class TestDatabaseRestore(InProject["DatabaseDetails"], action="database.test"):
+class TestDatabaseRestore(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.test"):
     """Run a test restore now. It has ended when `last_test.at_s` is no longer before `test_asked_s`."""
 
 
-class ShowDatabaseLog(InProject[str], action="database.log", reads=True):
+class ShowDatabaseLog(InProject[str, AnswerJson[str]], action="database.log", reads=True):
     """The end of the server's log. It can quote data, so readers may not see it."""
 
     line_count: int = 100
 
 
-class ListDatastores(Request["tuple[Datastore, ...]"], action="datastore.list"):
+class ListDatastores(Request["tuple[Datastore, ...]", AnswerJson["list[DatastoreJson]"]], action="datastore.list"):
     """The versions that have an image, the newest first."""
 
 
-class ListDatabaseRepositories(Request["tuple[RepositoryRecord, ...]"], action="database.repository-list"):
+class ListDatabaseRepositories(
+    Request["tuple[RepositoryRecord, ...]", AnswerJson["list[RepositoryRecordJson]"]], action="database.repository-list"
+):
     """The backups of all instances, also of deleted ones. `name` asks for the one that a restore of that name would use."""
 
     project: str = ""
     name: str = ""
 
 
-class RecoverDatabases(Request["tuple[FoundRepository, ...]"], action="database-repository.recover"):
+class RecoverDatabases(
+    Request["tuple[FoundRepository, ...]", AnswerJson["list[FoundRepositoryJson]"]],
+    action="database-repository.recover",
+):
     """Record the repositories and replicas in the buckets of a project, or of all. For administrators only."""
 
     project: str = ""
@@ -162,7 +180,9 @@ class RecoverDatabases(Request["tuple[FoundRepository, ...]"], action="database-
         return Resource("database-repository")
 
 
-class PurgeDatabaseRepository(Request["RepositoryRecord"], action="database-repository.purge"):
+class PurgeDatabaseRepository(
+    Request["RepositoryRecord", AnswerJson["RepositoryRecordJson"]], action="database-repository.purge"
+):
     """Delete the backups of an instance that is gone, whatever their retention. For administrators only."""
 
     name: str
@@ -173,7 +193,9 @@ class PurgeDatabaseRepository(Request["RepositoryRecord"], action="database-repo
         return Resource("database-repository", self.name)
 
 
-class CreateDatabaseBackup(InProject["DatabaseBackupRecord"], action="database-backup.create"):
+class CreateDatabaseBackup(
+    InProject["DatabaseBackupRecord", AnswerJson["DatabaseBackupRecordJson"]], action="database-backup.create"
+):
     """A base backup of `instance` now. It is incremental if it has a `parent`, or asks for it and there is one."""
 
     instance: str
@@ -184,7 +206,10 @@ class CreateDatabaseBackup(InProject["DatabaseBackupRecord"], action="database-b
     id: str = field(default="", kw_only=True)
 
 
-class ListDatabaseBackups(Request["tuple[DatabaseBackupRecord, ...]"], action="database-backup.list"):
+class ListDatabaseBackups(
+    Request["tuple[DatabaseBackupRecord, ...]", AnswerJson["list[DatabaseBackupRecordJson]"]],
+    action="database-backup.list",
+):
     """Named backups, the newest first."""
 
     project: str = ""
@@ -192,7 +217,9 @@ class ListDatabaseBackups(Request["tuple[DatabaseBackupRecord, ...]"], action="d
     id: str = ""
 
 
-class DeleteDatabaseBackup(InProject["DatabaseBackupRecord"], action="database-backup.delete"):
+class DeleteDatabaseBackup(
+    InProject["DatabaseBackupRecord", AnswerJson["DatabaseBackupRecordJson"]], action="database-backup.delete"
+):
     """Forget its name. Its moment can be restored until the retention ends."""
 
 
@@ -205,7 +232,10 @@ class CreateDatabaseConfiguration(InProject["ConfigurationDetails"], action="dat
     id: str = field(default="", kw_only=True)
 
 
-class ListDatabaseConfigurations(Request["tuple[ConfigurationDetails, ...]"], action="database-configuration.list"):
+class ListDatabaseConfigurations(
+    Request["tuple[ConfigurationDetails, ...]", AnswerJson["list[ConfigurationDetailsJson]"]],
+    action="database-configuration.list",
+):
     project: str = ""
     id: str = ""
 

@@ -18,17 +18,18 @@ NOTES_MAX: Final = 10
 
 
 def note_parts(session: Session, items: Iterable[Mapping[str, Any]]) -> None:
-    """Print a note on standard error for each part. With `--json` there is none."""
+    """Print a note on standard error for each item that is a part of a database instance. With `--json` there is none."""
     names = {each["id"]: each.get("name") or each["id"][:8] for each in items}
     if session.as_json or not names:
         return
     try:
-        parts = [each for each in session.send(ListDatabaseParts())["answer"] if each["id"] in names]
+        all_parts = session.send(ListDatabaseParts())["answer"]
     except OldController:
         return
     except RingsteadError as error:  # the command has its result already
         click.echo(f"warning: cannot tell which of these are parts of databases: {error}", err=True)
         return
+    parts = [each for each in all_parts if each["id"] in names]
     for part in parts[:NOTES_MAX]:
         whose = "a test restore of database" if part["is_test"] else "database"
         text = f"{names[part['id']]} is a part of {whose} {part['name']}; change it with `ringstead database`"

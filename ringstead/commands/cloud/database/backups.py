@@ -5,18 +5,18 @@ from __future__ import annotations
 import json
 import time
 import uuid
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from ringstead.commands.cloud.client import WAIT_STEP_S
 from ringstead.commands.cloud.database.following import waiting
 from ringstead.commands.cloud.database.options import change_command, instance_argument
-from ringstead.commands.cloud.database.text import command_text, last_test_text
-from ringstead.commands.cloud.narrow_table import narrow_table
+from ringstead.commands.cloud.database.text import command_text, is_testing, last_test_text
 from ringstead.commands.cloud.options import project_option
-from ringstead.commands.cloud.printing import note_if_empty
-from ringstead.commands.cloud.resources import Fields, delete_command
+from ringstead.commands.cloud.printing import note_if_empty, print_items
+from ringstead.commands.cloud.resources import delete_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
@@ -25,16 +25,39 @@ from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
 from scheduler.requests import databases
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import DatabaseBackupRecordJson
 
-def named_backups(session: Session, project: str, instance: str) -> list[Fields]:
-    """Those of all instances that have had this name or id, or with "" all. Each has its `instance`. Raises UsageError."""
+    class NamedBackupJson(DatabaseBackupRecordJson):
+        """A backup with the name of its instance."""
+
+        instance: str
+
+
+_COLUMNS: Final[Mapping[str, Callable[[NamedBackupJson], object]]] = {
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
+    "INSTANCE": lambda each: each["instance"],
+    "STATE": lambda each: each["state"],
+    "MOMENT": lambda each: when_text(each["moment_s"]) if each["moment_s"] else "",
+    "STORED": lambda each: size_text(each["stored_bytes"]) if each["stored_bytes"] else "",
+}
+
+
+def named_backups(session: Session, project: str, instance: str) -> list[NamedBackupJson]:
+    """Return the named backups of all instances that have had this name or id. With "", those of all instances.
+
+    Raises UsageError if there is no such instance.
+    """
     repositories = session.send(databases.ListDatabaseRepositories(project))["answer"]
-    names = {each["id"]: each["name"] for each in repositories if each["name"] == instance}
-    names = names or {each["id"]: each["name"] for each in repositories if each["id"].startswith(instance)}
-    if instance and not names:
+    matching = [each for each in repositories if each["name"] == instance]
+    if not matching:
+        matching = [each for each in repositories if each["id"].startswith(instance)]
+    if instance and not matching:
         raise UsageError(f"there is no database instance {instance!r}")
+    names = {each["id"]: each["name"] for each in matching}
     found = session.send(databases.ListDatabaseBackups(project))["answer"]
-    return [each | {"instance": names[each["instance_id"]]} for each in found if each["instance_id"] in names]
+    return [{**each, "instance": names[each["instance_id"]]} for each in found if each["instance_id"] in names]
 
 
 @click.group(cls=Group)
@@ -57,13 +80,16 @@ def create(
 
     It expires with the instance's retention, like every other moment.
     """
-    name = name or f"{instance[:40]}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}"
+    if not name:
+        now = time.strftime("%Y%m%d-%H%M%S", time.gmtime())
+        name = f"{instance[:40]}-{now}"
     request = databases.CreateDatabaseBackup(name, project, instance, description, is_incremental, id=str(uuid.uuid4()))
     record = session.send(request)["answer"]
-    with waiting(session) as pause:
+    with waiting(session) as show_and_pause:
         while session.wait and record["state"] == "building":
-            pause(f"{instance}: taking the backup", "")
-            if not (found := session.send(databases.ListDatabaseBackups(project, id=record["id"]))["answer"]):
+            show_and_pause(f"{instance}: taking the backup", "")
+            found = session.send(databases.ListDatabaseBackups(project, id=record["id"]))["answer"]
+            if not found:
                 raise RingsteadError(f"backup {name} was deleted meanwhile")
             record = found[0]
     if record["state"] == "failed":
@@ -81,19 +107,7 @@ def list_(session: Session, instance: str, project: str | None) -> None:
     if session.as_json:
         click.echo(json.dumps(found))
         return
-    rows = [
-        [
-            each["name"],
-            each["project"],
-            each["instance"],
-            each["state"],
-            when_text(each["moment_s"]) if each["moment_s"] else "",
-            size_text(each["stored_bytes"]) if each["stored_bytes"] else "",
-        ]
-        for each in found
-    ]
-    headings = ["NAME", "PROJECT", "INSTANCE", "STATE", "MOMENT", "STORED"]
-    narrow_table(headings, rows, ["STORED", "PROJECT"], right=["STORED"])
+    print_items(found, _COLUMNS, right=["STORED"], optional=["STORED", "PROJECT"])
     note_if_empty(found)
     for each in found:
         if each["fault"]:
@@ -115,13 +129,12 @@ def test(session: Session, instance: str, project: str) -> None:
     details = session.send(databases.TestDatabaseRestore(instance, project))["answer"]
     record = details["record"]
     if not session.wait:
-        session.say(
-            details, f"database {record['name']}: testing; `{command_text('show', record)}` will have the result"
-        )
+        show = command_text("show", record)
+        session.say(details, f"database {record['name']}: testing; `{show}` will have the result")
         return
-    with waiting(session) as pause:
-        while record["last_test"].get("at_s", 0) < record["test_asked_s"]:
-            pause(f"{record['name']}: restoring and checking a scratch instance", "")
+    with waiting(session) as show_and_pause:
+        while is_testing(record):
+            show_and_pause(f"{record['name']}: restoring and checking a scratch instance", "")
             details = session.send(databases.ShowDatabase(record["id"], project, WAIT_STEP_S))["answer"]
             record = details["record"]
     result = safe_text(f"the test restore of {record['name']} {last_test_text(record)}")

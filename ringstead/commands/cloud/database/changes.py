@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -16,21 +17,29 @@ from ringstead.commands.cloud.database.options import (
     upkeep_options,
     yes_option,
 )
-from ringstead.commands.cloud.database.text import allowed_text, command_text, note, print_pairs
-from ringstead.commands.cloud.narrow_table import narrow_table
+from ringstead.commands.cloud.database.text import allowed_text, command_text, print_pairs
 from ringstead.commands.cloud.options import disk_size, project_option
-from ringstead.commands.cloud.printing import Columns, rows_of
-from ringstead.commands.cloud.resources import Fields
+from ringstead.commands.cloud.printing import print_items
 from ringstead.commands.cloud.session import Session, pass_session
-from ringstead.commands.output import count_text
+from ringstead.commands.output import count_text, print_note
 from ringstead.commands.sizes import SIZE
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests import databases
-from scheduler.requests.base import Request
+from scheduler.requests.base import AnswerJson, Request
 from scheduler.requests.images import ListFlavors
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import DatabaseDetailsJson, DatabaseRecordJson, SettingJson
 
-def _change(session: Session, request: Request[Any]) -> Fields:
+    class SettingValueJson(SettingJson):
+        """A setting with an instance's value. `origin` is `tuned`, `shared` or `set`; empty for PostgreSQL's default."""
+
+        value: str
+        origin: str
+
+
+def _change(session: Session, request: Request[Any, AnswerJson[DatabaseDetailsJson]]) -> DatabaseDetailsJson:
+    """Send a change, wait for its end if that was asked for, and print and return the instance."""
     details = follow(session, session.send(request)["answer"])
     session.say(details, outcome_text(details))
     return details
@@ -59,7 +68,7 @@ def set_(session: Session, instance: str, unset: tuple[str, ...], project: str, 
     if not session.as_json and changes.keys() & {"allowed", "is_public"}:
         print_pairs([("public address", details["public_address"]), ("allowed", allowed_text(record))])
     if record["report"].get("needs_restart"):
-        note(f"changed settings wait for `{command_text('restart', record)}`")
+        print_note(f"changed settings wait for `{command_text('restart', record)}`")
 
 
 @click.command()
@@ -90,10 +99,17 @@ def resize(session: Session, instance: str, flavor: str, size_bytes: int | None,
 def delete(session: Session, instance: str, force: bool, yes: bool, project: str) -> None:
     """Delete an instance. Its backups stay until their retention ends."""
     shown = session.send(databases.ShowDatabase(instance, project))["answer"]
-    record, is_all_lost = shown["record"], force and not (shown["repository"] or {}).get("latest_s")
-    name, kept = record["name"], count_text(record["retention_days"], "day")
-    loss = ", without what is not archived yet" * force
-    outcome = "It has no backup yet, so all its data is lost" if is_all_lost else f"Its backups stay for {kept}{loss}"
+    record = shown["record"]
+    name = record["name"]
+    kept = count_text(record["retention_days"], "day")
+    has_backup = shown["repository"] is not None and bool(shown["repository"]["latest_s"])
+    is_all_lost = force and not has_backup
+    if is_all_lost:
+        outcome = "It has no backup yet, so all its data is lost"
+    elif force:
+        outcome = f"Its backups stay for {kept}, without what is not archived yet"
+    else:
+        outcome = f"Its backups stay for {kept}"
     confirm(f"Delete database {name}? {outcome}.", yes)
     details = session.send(databases.DeleteDatabase(record["id"], project, force))["answer"]
     if session.wait:
@@ -101,7 +117,7 @@ def delete(session: Session, instance: str, force: bool, yes: bool, project: str
         details["record"]["state"] = "deleted"
     session.say(details, f"database {name}: {details['record']['state']}")
     if record["has_data"] and not is_all_lost:
-        note(f"its backups stay for {kept}; `{command_text('restore', record, '--as NEW')}` restores them")
+        print_note(f"its backups stay for {kept}; `{command_text('restore', record, '--as NEW')}` restores them")
 
 
 @click.command()
@@ -114,48 +130,68 @@ def settings(session: Session, instance: str | None, project: str | None) -> Non
     With NAME, it also has that instance's values. An empty one is PostgreSQL's default. A bare number is in the unit of
     its range.
     """
-    stores, values = session.send(databases.ListDatastores())["answer"], {}
+    stores = session.send(databases.ListDatastores())["answer"]
+    values = {}
     if instance:
         record = session.send(databases.ShowDatabase(instance, project or ""))["answer"]["record"]
-        stores.sort(key=lambda each: (each["engine"], each["version"]) != (record["engine"], record["version"]))
+        own = [each for each in stores if each["engine"] == record["engine"] and each["version"] == record["version"]]
+        stores = own or stores
         values = _values(session, record)
     if not stores:
         raise RingsteadError("there is no database image; `ringstead database image` builds one")
-    found = [each | values.get(each["name"], {"value": "", "origin": ""}) for each in stores[0]["settings"]]
+    found: list[SettingValueJson] = []
+    for setting in stores[0]["settings"]:
+        value, origin = values.get(setting["name"], ("", ""))
+        found.append({**setting, "value": value, "origin": origin})
     if session.as_json:
         click.echo(json.dumps(found))
-        return
-    columns: Columns = {"NAME": "name", **({"VALUE": _value_text} if instance else {}), "RANGE": _range_text}
-    columns = {**columns, "RESTART": lambda each: "yes" * each["needs_restart"]}
-    narrow_table(list(columns), rows_of(found, columns), ["RANGE"] * bool(instance) + ["RESTART"])
+    else:
+        _print_settings(found, with_values=bool(instance))
 
 
-def _values(session: Session, record: Fields) -> dict[str, Fields]:
-    """By name, the value of each setting that has one, and its origin."""
+def _print_settings(found: list[SettingValueJson], *, with_values: bool) -> None:
+    """Print the table of settings. With values, a narrow terminal may leave out the ranges."""
+    columns: dict[str, Callable[[SettingValueJson], object]] = {
+        "NAME": lambda each: each["name"],
+        "VALUE": _value_text,
+        "RANGE": _range_text,
+        "RESTART": lambda each: "yes" if each["needs_restart"] else "",
+    }
+    if not with_values:
+        del columns["VALUE"]
+    print_items(found, columns, optional=["RANGE", "RESTART"] if with_values else ["RESTART"])
+
+
+def _values(session: Session, record: DatabaseRecordJson) -> dict[str, tuple[str, str]]:
+    """Return the value and origin of each setting that an instance does not leave to PostgreSQL, by name.
+
+    Its own settings override those of its configuration, which override those that are tuned to its size.
+    """
     from scheduler.managed_databases.datastores import ENGINES
 
-    layers: Fields = {}
+    layers: dict[str, dict[str, str]] = {}
     for flavor in session.send(ListFlavors())["flavors"]:
         if flavor["name"] == record["flavor"]:
-            layers["tuned"] = ENGINES[record["engine"]].tuned(
-                flavor["memory_mib"], flavor["vcpus"], record["size_bytes"]
-            )
+            engine = ENGINES[record["engine"]]
+            layers["tuned"] = engine.tuned(flavor["memory_mib"], flavor["vcpus"], record["size_bytes"])
     if record["configuration_id"]:
-        for each in session.send(databases.ListDatabaseConfigurations(record["project"], record["configuration_id"]))[
-            "answer"
-        ]:
-            layers["shared"] = each["record"]["settings"]
+        request = databases.ListDatabaseConfigurations(record["project"], record["configuration_id"])
+        for configuration in session.send(request)["answer"]:
+            layers["shared"] = configuration["record"]["settings"]
     layers["set"] = record["settings"]
-    return {
-        name: {"value": value, "origin": origin} for origin, layer in layers.items() for name, value in layer.items()
-    }
+    values: dict[str, tuple[str, str]] = {}
+    for origin, layer in layers.items():
+        values |= {name: (value, origin) for name, value in layer.items()}
+    return values
 
 
-def _value_text(setting: Fields) -> str:
+def _value_text(setting: SettingValueJson) -> str:
+    """Write a setting's value with its origin, such as `128MB (tuned)`. Empty for PostgreSQL's default."""
     return f"{setting['value']} ({setting['origin']})" if setting["origin"] else ""
 
 
-def _range_text(setting: Fields) -> str:
+def _range_text(setting: SettingJson) -> str:
+    """Say which values a setting takes."""
     if setting["type"] in ("integer", "float"):
         return f"{setting['low']:.12g} to {setting['high']:.12g} {setting['unit']}".strip()
     if setting["type"] == "boolean":

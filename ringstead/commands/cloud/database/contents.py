@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -22,14 +23,29 @@ from ringstead.settings.sizes import size_text
 from scheduler.requests import database_contents as contents
 from scheduler.requests.base import InProject
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import DatabaseUserJson, LogicalDatabaseJson
+
+_USER_COLUMNS: Final[Mapping[str, Callable[[DatabaseUserJson], object]]] = {
+    "NAME": lambda each: safe_text(each["name"]),
+    "DATABASES": lambda each: safe_text(", ".join(each["databases"])),
+}
+_DATABASE_COLUMNS: Final[Mapping[str, Callable[[LogicalDatabaseJson], object]]] = {
+    "NAME": lambda each: safe_text(each["name"]),
+    "ENCODING": lambda each: each["encoding"],
+    "COLLATION": lambda each: each["collation"],
+    "SIZE": lambda each: size_text(each["size_bytes"]),
+}
 _user_argument = click.argument("user")
 _databases_argument = click.argument("databases", nargs=-1, required=True, metavar="DATABASE...")
 
 
 def _run(session: Session, request: InProject[None], text: str, password: str = "", **answer: object) -> None:
-    """Send a request that has no answer. `password` is a generated one."""
+    """Send a request that has no answer. Then print `text`, or `answer` with `--json`, and a generated `password`."""
     session.send(request)
-    session.say(answer | ({"password": password} if password else {}), safe_text(f"database {request.name}: {text}"))
+    if password:
+        answer["password"] = password
+    session.say(answer, safe_text(f"database {request.name}: {text}"))
     if not session.as_json:
         print_pairs([("password", password)])
 
@@ -45,11 +61,7 @@ def users() -> None:
 def list_users(session: Session, instance: str, project: str) -> None:
     """List users and their databases."""
     found = session.send(contents.ListDatabaseUsers(instance, project))["answer"]
-    columns: Any = {
-        "NAME": lambda each: safe_text(each["name"]),
-        "DATABASES": lambda each: safe_text(", ".join(each["databases"])),
-    }
-    show_list(found, columns, as_json=session.as_json)
+    show_list(found, _USER_COLUMNS, as_json=session.as_json)
 
 
 @users.command(name="add")
@@ -68,8 +80,8 @@ def add_user(
 
     password, shown = choose_password(**source)
     request = contents.AddDatabaseUsers(instance, project, (NewUser(user, password, databases),))
-    text = f"user {user} is added, with " + (f"all rights in {', '.join(databases)}" if databases else "no database")
-    _run(session, request, text, shown, user=user, databases=databases)
+    rights = f"all rights in {', '.join(databases)}" if databases else "no database"
+    _run(session, request, f"user {user} is added, with {rights}", shown, user=user, databases=databases)
 
 
 @users.command(name="password")
@@ -136,17 +148,8 @@ def db() -> None:
 @owner_command
 def list_databases(session: Session, instance: str, project: str) -> None:
     """List databases and their sizes."""
-    show_list(
-        session.send(contents.ListLogicalDatabases(instance, project))["answer"],
-        {
-            "NAME": lambda each: safe_text(each["name"]),
-            "ENCODING": "encoding",
-            "COLLATION": "collation",
-            "SIZE": lambda each: size_text(each["size_bytes"]),
-        },
-        right=["SIZE"],
-        as_json=session.as_json,
-    )
+    found = session.send(contents.ListLogicalDatabases(instance, project))["answer"]
+    show_list(found, _DATABASE_COLUMNS, right=["SIZE"], as_json=session.as_json)
 
 
 @db.command(name="add")
@@ -161,9 +164,8 @@ def add_databases(session: Session, instance: str, databases: tuple[str, ...], p
     """Add databases. `database user grant` lets users in."""
     from scheduler.answers.databases import LogicalDatabase
 
-    request = contents.AddLogicalDatabases(
-        instance, project, tuple(LogicalDatabase(name, **kind) for name in databases)
-    )
+    added = tuple(LogicalDatabase(name, **kind) for name in databases)
+    request = contents.AddLogicalDatabases(instance, project, added)
     _run(session, request, f"added {', '.join(databases)}", databases=databases)
 
 
@@ -175,12 +177,8 @@ def add_databases(session: Session, instance: str, databases: tuple[str, ...], p
 def delete_database(session: Session, instance: str, databases: str, yes: bool, project: str) -> None:
     """Delete a database with its data, and close its connections."""
     confirm(f"Delete the database {databases} in {instance}, with all its tables?", yes)
-    _run(
-        session,
-        contents.DeleteLogicalDatabase(instance, project, databases),
-        f"deleted {databases}",
-        database=databases,
-    )
+    request = contents.DeleteLogicalDatabase(instance, project, databases)
+    _run(session, request, f"deleted {databases}", database=databases)
 
 
 @click.group(cls=Group)

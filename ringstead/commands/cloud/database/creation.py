@@ -8,8 +8,8 @@ from __future__ import annotations
 import json
 import re
 import uuid
-from collections.abc import Callable
-from typing import Any, BinaryIO, Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
@@ -28,15 +28,13 @@ from ringstead.commands.cloud.database.text import (
     command_text,
     hole_text,
     holes_of,
-    note,
     print_connection,
     print_pairs,
 )
 from ringstead.commands.cloud.options import Decorator, combined, disk_size, storage_option
-from ringstead.commands.cloud.resources import Fields
 from ringstead.commands.cloud.session import Session
 from ringstead.commands.cloud.when import Moment, moment_text
-from ringstead.commands.output import safe_text
+from ringstead.commands.output import print_note, safe_text
 from ringstead.commands.sizes import SIZE
 from ringstead.errors import UsageError
 from scheduler.requests.databases import (
@@ -45,12 +43,18 @@ from scheduler.requests.databases import (
     UpgradeDatabase,
 )
 
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import (
+        DatabaseDetailsJson,
+        DatabaseRecordJson,
+        NameInProjectJson,
+        RepositoryRecordJson,
+    )
+
 IDENTIFIER_LENGTH_MAX: Final = 63
 GIB: Final = 1 << 30
 _UPKEEP: Final[dict[str, Callable[[int], str]]] = {
-    "size_bytes_max": lambda size_bytes: (
-        f"--max-size {size_bytes >> 20}M" if size_bytes % GIB else f"--max-size {size_bytes // GIB}G"
-    ),
+    "size_bytes_max": lambda size: f"--max-size {size >> 20}M" if size % GIB else f"--max-size {size // GIB}G",
     "backup_every_hours": lambda hours: f"--backup-every {hours}h",
     "test_every_days": lambda days: f"--test-every {days}d" if days else "--test-every never",
 }
@@ -59,12 +63,15 @@ _RESERVED: Final = re.compile(r"postgres$|root$|ringstead_owner_|template[01]$|p
 
 
 def sql_name(instance: str) -> str:
-    """A name for the first user and database that SQL takes without quotes, unless it is a keyword."""
+    """Derive a name for the first user and database from an instance's. SQL takes it unquoted, unless it is a keyword."""
     name = re.sub(r"[^a-z0-9]", "_", instance.lower())
-    return ("db_" * bool(_RESERVED.match(name)) + name)[:IDENTIFIER_LENGTH_MAX]
+    if _RESERVED.match(name):
+        name = f"db_{name}"
+    return name[:IDENTIFIER_LENGTH_MAX]
 
 
 def _place_options(*, required: bool) -> Decorator:
+    """Return the options that `create` and `restore` share. With `required`, the flavor and the size must be given."""
     return combined(
         click.option("--flavor", required=required, metavar="NAME", help="Its vCPUs and memory."),
         click.option(
@@ -81,9 +88,9 @@ def _place_options(*, required: bool) -> Decorator:
 
 
 def _request(name: str, project: str, size_bytes: int | None, **options: Any) -> CreateDatabase:
-    return CreateDatabase(
-        name, project, size_bytes=disk_size(size_bytes), id=str(uuid.uuid4()), **upkeep_fields(**options)
-    )
+    """Build the request for a new instance from a command's options. It has a new id, so that it can be repeated."""
+    fields = upkeep_fields(**options)
+    return CreateDatabase(name, project, size_bytes=disk_size(size_bytes), id=str(uuid.uuid4()), **fields)
 
 
 @click.command()
@@ -112,15 +119,19 @@ def create(
     """
     from scheduler.answers.databases import LogicalDatabase, NewUser
 
-    login: Fields = {}
+    login = {}
     if empty and (databases or user or ask_password or password_file):
         raise UsageError("--empty creates no database and no user, so leave out their options")
     if not empty:
         password, shown = choose_password(ask_password, password_file)
-        user, databases = user or sql_name(options["name"]), databases or (sql_name(options["name"]),)
-        options |= {"databases": tuple(map(LogicalDatabase, databases)), "users": (NewUser(user, password, databases),)}
+        default_name = sql_name(options["name"])
+        user = user or default_name
+        databases = databases or (default_name,)
+        options["databases"] = tuple(LogicalDatabase(name) for name in databases)
+        options["users"] = (NewUser(user, password, databases),)
         login = {"database": databases[0], "user": user, "password": shown}
-    _finish(session, session.send(_request(**options))["answer"], login)
+    details = session.send(_request(**options))["answer"]
+    _finish(session, details, login)
 
 
 @click.command()
@@ -143,47 +154,50 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
         if backup:
             raise UsageError("give only one of --to and --backup")
         click.echo(f"--to is read as {moment_text(options['moment_s'])}", err=True)
-    source: Fields = (
-        {"backup": _backup_id(session, options["project"], instance, backup)} if backup else {"source": instance}
-    )
-    details = session.send(_request(new_name, **source, **options))["answer"]
+    if backup:
+        options["backup"] = _backup_id(session, options["project"], instance, backup)
+    else:
+        options["source"] = instance
+    details = session.send(_request(new_name, **options))["answer"]
     origin = details["record"]["source"]
     click.echo(safe_text(f"restoring {origin['name']} as it was at {moment_text(origin['moment_s'])}"), err=True)
-    if found := session.send(ListDatabaseRepositories(options["project"], origin["repository_id"]))["answer"]:
+    found = session.send(ListDatabaseRepositories(options["project"], origin["repository_id"]))["answer"]
+    if found:
         _note_hole(found[0], origin["moment_s"])
         _note_dropped(found[0], details["record"], options)
     _finish(session, details, {})
 
 
-def _note_hole(repository: Fields, moment_s: float) -> None:
+def _note_hole(repository: RepositoryRecordJson, moment_s: float) -> None:
     """Warn of a moment in a hole. It is tried anyway, because only the old instance's guest has told of the hole."""
     for hole in holes_of(repository):
         if hole.get("first_s", 0) < moment_s < hole["last_s"]:
-            note(f"this restore will probably fail, as would any from {hole_text(hole)}", "warning")
+            print_note(f"this restore will probably fail, as would any from {hole_text(hole)}", "warning")
 
 
-def _note_dropped(repository: Fields, record: Fields, options: Fields) -> None:
+def _note_dropped(repository: RepositoryRecordJson, record: DatabaseRecordJson, options: Mapping[str, object]) -> None:
     """Say which of the old instance's growth limit and schedules the new one lacks, although no option changed them."""
     from scheduler.managed_databases.inheritance import inherited
     from scheduler.records.applications.databases import RepositoryDescription
 
     source = record["source"]
     upkeep = inherited(RepositoryDescription.of(repository["description"]), record["size_bytes"])
-    dropped = {name: value for name, value in upkeep.items() if options[name] is None and value != record[name]}
+    dropped = {name: value for name, value in upkeep.items() if options[name] is None and value != record.get(name)}
     if dropped:
         words = " ".join(_UPKEEP[name](value) for name, value in dropped.items())
         remedy = command_text("set", record, words)
-        note(f"it has not taken over `{words}` from {source['name']}; once it is built, run `{remedy}`")
+        print_note(f"it has not taken over `{words}` from {source['name']}; once it is built, run `{remedy}`")
     elif not upkeep:
-        note(
+        print_note(
             f"the backups of {source['name']} do not record its --max-size and its schedules, so these are not taken over"
         )
 
 
 def _backup_id(session: Session, project: str, instance: str, backup: str) -> str:
+    """Return the id of an instance's named backup, given by name or id. Raises UsageError if it has no such backup."""
     for each in named_backups(session, project, instance):
         if backup in (each["name"], each["id"]):
-            return str(each["id"])
+            return each["id"]
     raise UsageError(f"{instance} has no backup {backup!r}; see `ringstead database backup list`")
 
 
@@ -205,37 +219,55 @@ def upgrade(session: Session, instance: str, version: str, new_name: str, projec
         details = follow(session, details)
         session.say(details, outcome_text(details))
         return
-    old = {"name": details["record"]["source"]["name"], "project": project}
-    note(
+    old: NameInProjectJson = {"name": details["record"]["source"]["name"], "project": project}
+    print_note(
         f"{new_name} is a copy: later writes to {old['name']} are not in it. "
         f"The old instance stays until `{command_text('delete', old)}`."
     )
     _finish(session, details, {})
 
 
-def _finish(session: Session, details: Fields, login: Fields) -> None:
-    """Wait if that was asked for, and say how to connect."""
+def _finish(session: Session, details: DatabaseDetailsJson, login: dict[str, str]) -> None:
+    """Wait for a new instance if that was asked for, and print it with how to connect.
+
+    `login` has its first `database` and `user`, and the `password` if that was generated. It may be empty.
+    """
     try:
         details = follow(session, details)
     except BaseException:
         if login.get("password"):
             if session.as_json:
-                click.echo(json.dumps(details | {"login": login}))
+                click.echo(json.dumps({**details, "login": login}))
             else:
                 print_pairs(list(login.items()))
         raise
-    session.say(details | ({"login": login} if login else {}), outcome_text(details))
+    answer = {**details, "login": login} if login else details
+    session.say(answer, outcome_text(details))
     if not session.as_json:
-        print_pairs([*address_pairs(details), *login.items()])
-        if is_settled(details):
-            print_connection(details, *(login[key] for key in ("user", "database") if login))
-        if login.get("password"):
-            click.echo("\nThe password is not shown again.")
+        _print_access(details, login)
+    _note_single_copy(details)
+
+
+def _print_access(details: DatabaseDetailsJson, login: dict[str, str]) -> None:
+    """Print a new instance's addresses and login. Once it is built, also print the commands that connect."""
+    print_pairs([*address_pairs(details), *login.items()])
+    if is_settled(details):
+        if login:
+            print_connection(details, login["user"], login["database"])
+        else:
+            print_connection(details)
+    if login.get("password"):
+        click.echo("\nThe password is not shown again.")
+
+
+def _note_single_copy(details: DatabaseDetailsJson) -> None:
+    """Print a note if the instance does not survive the loss of its host, or may not."""
     is_on_ring = details["record"]["storage"] == "ring"
     if details["survives_host"] is False:
-        note(f"it {'has only one copy, and ' * (not is_on_ring)}does not survive its host: {details['copies']}")
+        subject = "it" if is_on_ring else "it has only one copy, and"
+        print_note(f"{subject} does not survive its host: {details['copies']}")
     elif details["survives_host"] is None and not is_on_ring:
-        note("it may have only one copy; `ringstead database show` will say whether it survives its host")
+        print_note("it may have only one copy; `ringstead database show` will say whether it survives its host")
 
 
 COMMANDS: Final = (create, restore, upgrade)

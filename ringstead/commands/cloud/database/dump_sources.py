@@ -51,8 +51,9 @@ def file_script(path: Path) -> Iterator[bytes]:
             raise UsageError(f"{path} has no toc.dat, so it is no dump of `pg_dump --format=directory`")
         yield from _restored(path, str(path.absolute()))
         return
+    is_stdin = str(path) == "-"
     try:
-        with open(0 if str(path) == "-" else path, "rb", closefd=str(path) != "-") as file:
+        with open(0 if is_stdin else path, "rb", closefd=not is_stdin) as file:
             yield from _script_in(path, iter(partial(file.read, CHUNK_BYTES), b""))
     except (EOFError, zlib.error, lzma.LZMAError, gzip.BadGzipFile) as error:
         raise RingsteadError(f"{path} is damaged or cut off ({error}); copy it again") from None
@@ -75,11 +76,13 @@ def server_script(connection: str, *, with_roles: bool) -> Iterator[bytes]:
     login = (f"--dbname={make_conninfo('', **options)}", "--no-password")
     run = partial(_output, subject="the server", variables=variables)
     database = options.get("dbname")
-    dump_all = [_program("pg_dumpall"), *login, "--no-tablespaces", *([f"--database={database}"] if database else [])]
+    dump_all = [_program("pg_dumpall"), *login, "--no-tablespaces"]
+    if database:
+        dump_all.append(f"--database={database}")
     try:
         roles = list(run([*dump_all, "--roles-only"]))
     except RingsteadError as error:
-        if "pg_authid" not in str(error):
+        if not _may_not_read_passwords(error):
             raise
         dump_all.append("--no-role-passwords")  # only a superuser may read them
         roles = list(run([*dump_all, "--roles-only"]))
@@ -91,8 +94,13 @@ def server_script(connection: str, *, with_roles: bool) -> Iterator[bytes]:
     yield from run([_program("pg_dump"), *login, "--create", "--no-tablespaces"])
 
 
+def _may_not_read_passwords(error: RingsteadError) -> bool:
+    """Tell whether pg_dumpall was denied the table of the roles' passwords. Only its text says so."""
+    return "pg_authid" in str(error)
+
+
 def _script_in(path: Path, chunks: Iterator[bytes], *, is_unpacked: bool = False) -> Iterator[bytes]:
-    """Yield the SQL in a file's content, which is known by its first bytes."""
+    """Yield the SQL in a file's content: unpack it, or pass it through pg_restore, as its first bytes demand."""
     head = b""
     while len(head) < _HEAD_BYTES and (chunk := next(chunks, b"")):
         head += chunk
@@ -105,7 +113,8 @@ def _script_in(path: Path, chunks: Iterator[bytes], *, is_unpacked: bool = False
     elif program and not is_unpacked:
         if not shutil.which(program):
             raise RingsteadError(f"{path} is packed with {program}; install that program, or unpack the file")
-        yield from _script_in(path, _output([program, "-dc"], subject=str(path), given=content), is_unpacked=True)
+        unpacked = _output([program, "-dc"], subject=str(path), given=content)
+        yield from _script_in(path, unpacked, is_unpacked=True)
     elif head.startswith(b"PGDMP"):
         yield from _restored(path, "--format=custom", content)
     elif head.startswith(b"toc.dat\0"):
@@ -138,7 +147,7 @@ def _check_text(path: Path, head: bytes) -> None:
 
 
 def _with_unix_lines(chunks: Iterable[bytes], head: bytes) -> Iterator[bytes]:
-    """Undo the line ends of Windows, if the first line has one."""
+    """Yield the chunks with the line ends of Windows replaced, if the first line in `head` has one."""
     if not head.partition(b"\n")[0].endswith(b"\r"):
         yield from chunks
         return
@@ -158,6 +167,7 @@ class _Reader:
         self._rest = memoryview(b"")
 
     def read(self, length: int) -> bytes:
+        """Return so many bytes, or fewer at the end."""
         taken = b""
         while len(taken) < length:
             self._rest = self._rest or memoryview(next(self._chunks, b""))
@@ -170,6 +180,7 @@ class _Reader:
 
 
 def _restored(path: Path, argument: str, given: Iterable[bytes] | None = None) -> Iterator[bytes]:
+    """Yield the SQL that pg_restore makes of an archive. `argument` is a directory, or the format of the `given` content."""
     command = [_program("pg_restore"), "--create", "--no-tablespaces", "--file=-", argument]
     return _output(command, subject=str(path), given=given)
 
@@ -218,6 +229,7 @@ def _output(
 
 
 def _feed(stdin: IO[bytes], chunks: Iterable[bytes], errors: list[Exception]) -> None:
+    """Write the chunks to a program's input, and close it. An error in reading them is appended to `errors`."""
     with suppress(BrokenPipeError), stdin:
         try:
             for chunk in chunks:
@@ -231,7 +243,9 @@ def _feed(stdin: IO[bytes], chunks: Iterable[bytes], errors: list[Exception]) ->
 def _reason(messages: str) -> str:
     """Return a program's first error in one line, with the remedy for the usual ones."""
     found = re.search(r"error: +(.+)", messages)
-    reason = found[1] if found else messages.strip().partition("\n")[0] or _MANGLED
+    first_line, _, _ = messages.strip().partition("\n")
+    reason = found[1] if found else first_line
+    reason = reason or _MANGLED
     if "unsupported version" in reason or "version mismatch" in messages:
         return f"{reason}; {_INSTALL}"
     if "no password supplied" in reason:

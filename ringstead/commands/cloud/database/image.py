@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
@@ -45,7 +44,8 @@ def image(session: Session, version: str, file: str | None, postgis: bool | None
     if file and postgis is not None:
         raise UsageError("the file says whether it has PostGIS; leave out --postgis and --no-postgis")
     if not file and postgis is None:
-        postgis = any(POSTGIS in each.get("extensions", ()) for each in session.send(ListDatastores())["answer"])
+        current = session.send(ListDatastores())["answer"]
+        postgis = any(POSTGIS in each.get("extensions", []) for each in current)
     taken = {each["name"] for each in session.send(ListImages())["images"]}
     progress = Steps(session.as_json)
     try:
@@ -57,7 +57,7 @@ def image(session: Session, version: str, file: str | None, postgis: bool | None
             first = f"{build.ENGINE}-{version}"
             if POSTGIS in features.extensions:
                 first += f"-{POSTGIS}"
-            name = next(each for each in chain([first], (f"{first}-{n}" for n in count(2))) if each not in taken)
+            name = _free_name(first, taken)
             properties = {ENGINE_PROPERTY: build.ENGINE, VERSION_PROPERTY: version, **features.properties()}
             wanted = Upload(name, file, "qcow2", None, "", properties, build.MEMORY_MIB)
             answer = upload(wanted, session.data, session.config, quiet=session.as_json)
@@ -66,6 +66,16 @@ def image(session: Session, version: str, file: str | None, postgis: bool | None
     finally:
         progress.clear()
     finish(session, answer, "image", wait=True, as_json=session.as_json)
+
+
+def _free_name(wanted: str, taken: set[str]) -> str:
+    """Return `wanted`, or the first of `wanted-2`, `wanted-3` and so on that is not taken."""
+    name = wanted
+    number = 1
+    while name in taken:
+        number += 1
+        name = f"{wanted}-{number}"
+    return name
 
 
 COMMANDS: Final = (image,)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -12,23 +13,23 @@ from ringstead.commands.cloud.database.following import follow
 from ringstead.commands.cloud.database.text import (
     instance_pairs,
     kept_text,
-    note,
     print_connection,
     print_pairs,
     repository_pairs,
     state_text,
 )
-from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import project_option
-from ringstead.commands.cloud.printing import Columns, note_if_empty, rows_of, short
-from ringstead.commands.cloud.resources import Fields
+from ringstead.commands.cloud.printing import note_if_empty, print_items, short
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
-from ringstead.commands.output import safe_text
+from ringstead.commands.output import print_note, safe_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
 from scheduler.pools.safety.words import ANSWERS
 from scheduler.requests.databases import ListDatabaseRepositories, ListDatabases, ShowDatabase, ShowDatabaseLog
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import DatabaseDetailsJson, RepositoryRecordJson
 
 _MODULES: Final = ("creation", "changes", "contents", "transfers", "backups", "replicate", "image")
 """The modules of this folder that have further commands, each in its `COMMANDS`. `list` and `show` start without them."""
@@ -39,7 +40,7 @@ _SECTIONS: Final = {
     "Backups": "restore backup test replicate recover purge",
     "For the operator": "image",
 }
-_COLUMNS: Final[Columns] = {
+_COLUMNS: Final[Mapping[str, Callable[[DatabaseDetailsJson], object]]] = {
     "NAME": lambda each: each["record"]["name"],
     "PROJECT": lambda each: each["record"]["project"],
     "STATE": state_text,
@@ -49,19 +50,22 @@ _COLUMNS: Final[Columns] = {
     "ADDRESS": lambda each: ", ".join(filter(None, (each["address"], each["public_address"]))),
     "SURVIVES HOST": lambda each: ANSWERS[each["survives_host"]],
 }
-_DELETED_COLUMNS: Final[Columns] = {
+_DELETED_COLUMNS: Final[Mapping[str, Callable[[RepositoryRecordJson], object]]] = {
     "ID": lambda each: short(each["id"]),
-    "NAME": "name",
-    "PROJECT": "project",
+    "NAME": lambda each: each["name"],
+    "PROJECT": lambda each: each["project"],
     "BACKUPS KEPT UNTIL": kept_text,
 }
 
 
 def _more() -> list[click.Command]:
+    """Import and return the group's commands that are in other modules."""
     from ringstead.commands.cloud.stats import database_stats
 
-    modules = (import_module(f"{__package__}.{name}") for name in _MODULES)
-    return [database_stats, *(command for module in modules for command in module.COMMANDS)]
+    commands = [database_stats]
+    for name in _MODULES:
+        commands += import_module(f"{__package__}.{name}").COMMANDS
+    return commands
 
 
 @click.group(cls=Group, sections=_SECTIONS, more=_more)
@@ -86,17 +90,23 @@ def list_(session: Session, only_deleted: bool, project: str | None) -> None:
         click.echo(json.dumps(deleted if only_deleted else found))
         return
     if not only_deleted:
-        narrow_table(
-            list(_COLUMNS), rows_of(found, _COLUMNS), ["VERSION", "FLAVOR", "DISK", "PROJECT", "SURVIVES HOST"]
-        )
+        print_items(found, _COLUMNS, optional=["VERSION", "FLAVOR", "DISK", "PROJECT", "SURVIVES HOST"])
         for each in found:
-            for text in filter(None, [problem["text"] for problem in each["problems"]] or [each["record"]["fault"]]):
-                note(text, each["record"]["name"])
+            _note_problems(each)
         if deleted:
             click.echo("\nOnly their backups are here:")
     if deleted or only_deleted:
-        narrow_table(list(_DELETED_COLUMNS), rows_of(deleted, _DELETED_COLUMNS), ["PROJECT"])
+        print_items(deleted, _DELETED_COLUMNS, optional=["PROJECT"])
     note_if_empty([*found, *deleted])
+
+
+def _note_problems(details: DatabaseDetailsJson) -> None:
+    """Print a note for each problem of an instance. Without problems, print one for its fault, if it has one."""
+    record = details["record"]
+    for problem in details["problems"]:
+        print_note(problem["text"], record["name"])
+    if record["fault"] and not details["problems"]:
+        print_note(record["fault"], record["name"])
 
 
 @database.command()
@@ -110,21 +120,35 @@ def show(session: Session, name: str, project: str | None) -> None:
     NAME may be a deleted instance whose backups remain.
     """
     try:
-        details: Fields = session.send(ShowDatabase(name, project or ""))["answer"]
+        details = session.send(ShowDatabase(name, project or ""))["answer"]
         details = follow(session, details)
     except UsageError:
-        found = session.send(ListDatabaseRepositories(project or "", name))["answer"] if name else []
-        if not found or session.send(ListDatabases(id=found[0]["id"]))["answer"]:  # the name is ambiguous
+        repository = _backups_without_instance(session, name, project or "")
+        if repository is None:
             raise
-        details = {"record": None, "repository": found[0]}
+        if session.as_json:
+            click.echo(json.dumps({"record": None, "repository": repository}))
+        else:
+            print_pairs(repository_pairs(repository))
+        return
     if session.as_json:
         click.echo(json.dumps(details))
-    elif details["record"] is None:
-        print_pairs(repository_pairs(details["repository"]))
-    else:
-        print_pairs(instance_pairs(details))
-        if details["is_healthy"]:
-            print_connection(details)
+        return
+    print_pairs(instance_pairs(details))
+    if details["is_healthy"]:
+        print_connection(details)
+
+
+def _backups_without_instance(session: Session, name: str, project: str) -> RepositoryRecordJson | None:
+    """Return the repository of this name, if there is one and its instance is gone."""
+    if not name:
+        return None
+    found = session.send(ListDatabaseRepositories(project, name))["answer"]
+    if not found:
+        return None
+    # If its instance exists, then the name was refused for being ambiguous.
+    instances = session.send(ListDatabases(id=found[0]["id"]))["answer"]
+    return None if instances else found[0]
 
 
 @database.command()
@@ -144,4 +168,5 @@ def certificate(session: Session, name: str, project: str | None) -> None:
 def log(session: Session, name: str, line_count: int, project: str) -> None:
     """Print the end of PostgreSQL's log."""
     text = session.send(ShowDatabaseLog(name, project, line_count))["answer"]
-    session.say({"log": text}, "\n".join(safe_text(line.expandtabs()) for line in text.rstrip("\n").split("\n")))
+    lines = [safe_text(line.expandtabs()) for line in text.rstrip("\n").split("\n")]
+    session.say({"log": text}, "\n".join(lines))

@@ -27,13 +27,16 @@ class WholeUnits(Duration):
         self._unit = unit
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        count, rest_s = divmod(super().convert(value, param, ctx), UNITS_S[self._unit[0]])
+        """Parse a duration, and return it in this unit. One with a remainder is refused."""
+        duration_s = super().convert(value, param, ctx)
+        count, rest_s = divmod(duration_s, UNITS_S[self._unit[0]])
         if rest_s:
             self.fail(f"{value!r} is not a whole number of {self._unit}", param, ctx)
         return count
 
 
 def _settings(_context: click.Context, _option: click.Parameter, pairs: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the values of `--set`, after a check that each has the form NAME=VALUE."""
     for pair in pairs:
         if "=" not in pair:
             raise click.BadParameter(f"write NAME=VALUE, not {short(pair)!r}")
@@ -41,10 +44,12 @@ def _settings(_context: click.Context, _option: click.Parameter, pairs: tuple[st
 
 
 def upkeep_options(*, defaults: bool) -> Decorator:
-    """The options of `create`, `restore` and `set`. With `defaults`, their help names those of a new instance."""
+    """Return the options that `create`, `restore` and `set` share. With `defaults`, their help names the defaults."""
 
     def option(*names: str, text: str, usual: str = "", **more: Any) -> Decorator:
-        return click.option(*names, help=text + f"  [{usual}]" * bool(defaults and usual), **more)
+        if defaults and usual:
+            text += f"  [{usual}]"
+        return click.option(*names, help=text, **more)
 
     return combined(
         option(
@@ -98,12 +103,14 @@ def upkeep_options(*, defaults: bool) -> Decorator:
 
 
 def upkeep_fields(allowed: tuple[str, ...], settings: tuple[str, ...], **others: Any) -> dict[str, Any]:
-    """Options as fields of a request. Those that were left out are dropped."""
-    fields = others | {
-        "allowed": tuple(filter(None, allowed)) if allowed else None,
-        "settings": {name.strip(): value for name, _, value in (pair.partition("=") for pair in settings)} or None,
-    }
-    return {name: value for name, value in fields.items() if value is not None}
+    """Turn a command's options into the fields of a request. Options that were not given are left out."""
+    fields = {name: value for name, value in others.items() if value is not None}
+    if allowed:
+        fields["allowed"] = tuple(each for each in allowed if each)  # '' is nobody
+    if settings:
+        pairs = [setting.partition("=") for setting in settings]
+        fields["settings"] = {name.strip(): value for name, _, value in pairs}
+    return fields
 
 
 instance_argument = click.argument("instance", metavar="NAME")
@@ -123,12 +130,18 @@ password_options = combined(
 
 
 def confirm(question: str, yes: bool) -> None:
-    if not yes and sys.stdin.isatty() and not click.confirm(question, err=True):
+    """Ask before a deletion, and raise RingsteadError for a no. It asks only on a terminal, and not with `--yes`."""
+    if yes or not sys.stdin.isatty():
+        return
+    if not click.confirm(question, err=True):
         raise RingsteadError("nothing was deleted")
 
 
 def choose_password(ask_password: bool, password_file: BinaryIO | None) -> tuple[str, str]:
-    """The password, and again if it was generated: only then is it shown. Raises UsageError."""
+    """Ask for a password, read it from a file, or generate it. Raises UsageError.
+
+    Returns the password, and what to show the user: the password again if it was generated, and otherwise nothing.
+    """
     if ask_password and password_file:
         raise UsageError("give only one of --ask-password and --password-file")
     if ask_password:

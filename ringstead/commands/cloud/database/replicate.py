@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import math
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from ringstead.commands.cloud.database.text import range_text
-from ringstead.commands.cloud.narrow_table import narrow_table
 from ringstead.commands.cloud.options import cloud_command, owner_option, project_option
+from ringstead.commands.cloud.printing import print_items
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.cluster.bucket_replicate import POLL_S, print_statuses
 from ringstead.commands.cluster.remotes import with_sites
@@ -22,6 +24,15 @@ from scheduler.requests.databases import PurgeDatabaseRepository, RecoverDatabas
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
     from proxy.sites.status import LinkStatus
+    from scheduler.answers.as_json.databases import FoundRepositoryJson
+
+_FOUND_COLUMNS: Final[Mapping[str, Callable[[FoundRepositoryJson], object]]] = {
+    "NAME": lambda each: safe_text(each["repository"]["name"]),
+    "PROJECT": lambda each: each["repository"]["project"],
+    "BUCKET": lambda each: "replica" if each["repository"]["is_replica"] else "own",
+    "STATE": lambda each: each["state"],
+    "RESTORABLE": lambda each: range_text(each["repository"]),
+}
 
 
 @click.command()
@@ -61,30 +72,54 @@ def replicate(
             click.echo(f"new databases of {project} will be replicated to {target}")
         else:
             click.echo(f"the databases of {project} are not replicated; --to REMOTE starts that")
-        return int(wait and (not target or any(one.state != "in sync" for one in statuses)))
+        is_in_sync = bool(target) and all(one.state == "in sync" for one in statuses)
+        return 1 if wait and not is_in_sync else 0
 
     return with_sites(data, config, run)
 
 
 async def _statuses(sites: Sites, project: str, *, changes: bool, wait: bool) -> list[LinkStatus]:
-    """The second round tells the other site what has arrived during the first."""
-    import trio
+    """Return the status of each link that replicates a database of the project. With `wait`, once it has caught up.
 
+    With `changes`, first set up the links and tell the other site what is restorable. A wait does all that twice: the
+    second round tells the other site what has arrived during the first.
+    """
+    from ringstead.services.controller.repositories import replication
+
+    async def replicate_now() -> None:
+        if changes:
+            problems = await replication.replicate(sites, [project])
+            if problems:
+                raise RingsteadError(f"{safe_text(problems[0])}; the controller keeps trying, until --stop")
+
+    await replicate_now()
+    if not wait:
+        return await _read_statuses(sites, project)
+    await _await_backlog(sites, project, not_before_us=sites.store.now_us() + replication.CLOCKS_US)
+    await replicate_now()
+    return await _await_backlog(sites, project, not_before_us=sites.store.now_us())
+
+
+async def _read_statuses(sites: Sites, project: str) -> list[LinkStatus]:
+    """Return the present status of each link that replicates a database of the project."""
     from proxy.sites.status import status_of
     from ringstead.services.controller.repositories import replication
 
-    store = sites.store
-    for is_last in (False, True) if wait else (True,):
-        if changes and (problems := await replication.replicate(sites, [project])):
-            raise RingsteadError(f"{safe_text(problems[0])}; the controller keeps trying, until --stop")
-        began_us = store.now_us() + (0 if is_last else replication.CLOCKS_US)
-        while True:
-            sources = await replication.sources_of(store, project)
-            statuses = [await status_of(store, source, link) for source in sources for link in source.links]
-            busy = [one for one in statuses if one.link.enabled and one.backlog and not one.progress.problem]
-            if not wait or not (busy or store.now_us() < began_us):
-                break
-            await trio.sleep(POLL_S)
+    statuses = []
+    for source in await replication.sources_of(sites.store, project):
+        statuses += [await status_of(sites.store, source, link) for link in source.links]
+    return statuses
+
+
+async def _await_backlog(sites: Sites, project: str, *, not_before_us: int) -> list[LinkStatus]:
+    """Wait until no working link has a backlog and the store's clock has reached a time. Returns the statuses then."""
+    from ringstead_common.trio_waiting import polls
+
+    async for _ in polls(math.inf, POLL_S):
+        statuses = await _read_statuses(sites, project)
+        is_busy = any(one.link.enabled and one.backlog and not one.progress.problem for one in statuses)
+        if not is_busy and sites.store.now_us() >= not_before_us:
+            break
     return statuses
 
 
@@ -103,16 +138,12 @@ def recover(session: Session, project: str | None) -> int:
     elif not found:
         click.echo("the store has no backups of databases")
     else:
-        rows = [
-            [safe_text(one["name"]), one["project"], "replica" if one["is_replica"] else "own", state, range_text(one)]
-            for one, state in ((each["repository"], each["state"]) for each in found)
-        ]
-        narrow_table(["NAME", "PROJECT", "BUCKET", "STATE", "RESTORABLE"], rows, ["BUCKET"])
+        print_items(found, _FOUND_COLUMNS, optional=["BUCKET"])
         for each in found:
             if each["problem"]:
                 click.echo(safe_text(f"{each['repository']['bucket']}: {each['problem']}", "red"))
         click.echo("next: ringstead database restore NAME --as NEW --network NETWORK --project PROJECT")
-    return int(any(each["problem"] for each in found))
+    return 1 if any(each["problem"] for each in found) else 0
 
 
 @click.command()

@@ -8,88 +8,90 @@ Invariant: what this module prints has no control characters. Much of it comes f
 from __future__ import annotations
 
 import math
-import re
 import shlex
-import textwrap
-from typing import Final
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 import click
 
-from ringstead.commands.cloud.narrow_table import terminal_width
 from ringstead.commands.cloud.options import DEFAULT_PROJECT
-from ringstead.commands.cloud.resources import Fields, Pairs
-from ringstead.commands.cloud.when import duration_text, moment_text, when_text
-from ringstead.commands.output import count_text, safe_text, zone_text
+from ringstead.commands.cloud.resources import Pairs
+from ringstead.commands.cloud.when import moment_text, when_text
+from ringstead.commands.output import count_text, print_note, safe_text, wrap_after_label, zone_text
 from ringstead.settings.sizes import short_size_text, size_text
+from ringstead_common.duration_text import compact_duration
 from scheduler.pools.safety.words import ANSWERS
+
+if TYPE_CHECKING:
+    from scheduler.answers.as_json.databases import (
+        DatabaseDetailsJson,
+        DatabaseRecordJson,
+        NameInProjectJson,
+        RangeHoleJson,
+        RepositoryRecordJson,
+    )
 
 DAY_S: Final = 86_400
 _TEST_RESULTS: Final = {True: "passed", False: "FAILED", None: "could not run"}
 
 
-def _lines(text: str, indent: int) -> str:
-    """The text, wrapped for a terminal. A command between backticks stays on one line, so that it can be pasted."""
-    text, room = safe_text(text), terminal_width() - indent
-    if room <= 0:
-        return text
-    joined = re.sub("`[^`]*`", lambda found: found[0].replace(" ", "\0"), text)
-    lines = textwrap.wrap(joined, room, break_long_words=False, break_on_hyphens=False)
-    return f"\n{' ' * indent}".join(lines).replace("\0", " ")
-
-
 def print_pairs(pairs: Pairs) -> None:
-    """As `show_pairs`, with long values wrapped."""
+    """Print a line for each label whose value is not empty. Long values are wrapped."""
     shown = [(label, str(value)) for label, value in pairs if value]
     indent = max((len(label) + 2 for label, _ in shown), default=0)
     for label, value in shown:
-        click.echo(label.ljust(indent) + _lines(value, indent))
+        click.echo(label.ljust(indent) + wrap_after_label(value, indent))
 
 
-def note(text: str, label: str = "note") -> None:
-    """A remark on standard error."""
-    click.echo(f"{safe_text(label)}: {_lines(text, len(label) + 2)}", err=True)
+note = print_note
 
 
-def command_text(verb: str, record: Fields, options: str = "") -> str:
-    """A command about this instance, to be pasted into a shell."""
-    project = ["--project", record["project"]] * (record["project"] != DEFAULT_PROJECT)
-    return safe_text(f"ringstead database {verb} {shlex.join([record['name'], *project])} {options}".strip())
+def command_text(verb: str, instance: NameInProjectJson, options: str = "") -> str:
+    """Return the command `ringstead database VERB` for this instance, quoted so that it can be pasted into a shell."""
+    words = [instance["name"]]
+    if instance["project"] != DEFAULT_PROJECT:
+        words += ["--project", instance["project"]]
+    return safe_text(f"ringstead database {verb} {shlex.join(words)} {options}".strip())
 
 
-def state_text(details: Fields) -> str:
-    """An instance that is not being changed is `healthy` or `down`."""
-    state: str = details["record"]["state"]
-    return state if state != "active" else "healthy" if details["is_healthy"] else "down"
+def state_text(details: DatabaseDetailsJson) -> str:
+    """Return an instance's state in one word. An active one is `healthy` or `down`."""
+    state = details["record"]["state"]
+    if state != "active":
+        return state
+    return "healthy" if details["is_healthy"] else "down"
 
 
-def range_text(repository: Fields | None) -> str:
-    """The restorable moments. They are rounded inward, so that `restore --to` takes both ends."""
+def range_text(repository: RepositoryRecordJson | None) -> str:
+    """Write the range of restorable moments. Its ends are rounded inward, so that `restore --to` takes both."""
     if not repository or not repository["latest_s"]:
         return "nothing before the first base backup has ended"
-    first_s, last_s = repository["earliest_s"], repository["latest_s"]
+    first_s = repository["earliest_s"]
+    last_s = repository["latest_s"]
     if math.ceil(first_s) <= last_s:
-        first_s, last_s = math.ceil(first_s), math.floor(last_s)
+        first_s = math.ceil(first_s)
+        last_s = math.floor(last_s)
     return f"{moment_text(first_s)} to {moment_text(last_s)}"
 
 
-def holes_of(repository: Fields | None) -> list[Fields]:
+def holes_of(repository: RepositoryRecordJson | None) -> list[RangeHoleJson]:
     """Return the holes in the restorable range that have not expired."""
     if not repository:
         return []
-    return [
-        hole for hole in repository["description"].get("holes", ()) if hole.get("last_s", 0) > repository["earliest_s"]
-    ]
+    holes = repository["description"].get("holes", [])
+    return [hole for hole in holes if hole.get("last_s", 0) > repository["earliest_s"]]
 
 
-def hole_text(hole: Fields) -> str:
+def hole_text(hole: RangeHoleJson) -> str:
+    """Write a span that can't be restored, with its reason. Its ends are rounded outward."""
     first_s = math.floor(hole.get("first_s", 0))
     last_s = math.ceil(hole.get("last_s", 0))
     return f"{moment_text(first_s)} to {moment_text(last_s)}, because {hole.get('reason', '')}"
 
 
-def kept_text(repository: Fields) -> str:
-    """Until when the backups stay that have no instance here."""
+def kept_text(repository: RepositoryRecordJson) -> str:
+    """Say until when the backups of an instance that is not here are kept."""
     description = repository["description"]
     if repository["is_replica"]:
         return "the other site ends them"
@@ -98,21 +100,22 @@ def kept_text(repository: Fields) -> str:
     return when_text(description["deleted_s"] + description.get("retention_days", 0) * DAY_S)
 
 
-def last_test_text(record: Fields) -> str:
-    """The result of the last test restore."""
+def last_test_text(record: DatabaseRecordJson) -> str:
+    """Write the result and the time of the last test restore."""
     test = record["last_test"]
     if not test.get("at_s"):
         return "none yet"
-    return ": ".join(
-        filter(None, (f"{_TEST_RESULTS[test.get('passed')]} at {when_text(test['at_s'])}", test.get("text")))
-    )
+    result = f"{_TEST_RESULTS[test.get('passed')]} at {when_text(test['at_s'])}"
+    return f"{result}: {test['text']}" if test.get("text") else result
 
 
-def allowed_text(record: Fields) -> str:
+def allowed_text(record: DatabaseRecordJson) -> str:
+    """Write the CIDRs that may connect, or `nobody`."""
     return ", ".join(record["allowed"]) or "nobody"
 
 
-def address_pairs(details: Fields) -> Pairs:
+def address_pairs(details: DatabaseDetailsJson) -> Pairs:
+    """Return the labels and values that say where an instance is reached, and by whom."""
     return [
         ("host", details["host_name"]),
         ("address", details["address"] and f"{details['address']} on {details['network']}"),
@@ -122,28 +125,38 @@ def address_pairs(details: Fields) -> Pairs:
     ]
 
 
-def print_connection(details: Fields, user: str = "USER", database: str = "DATABASE") -> None:
-    """The commands that connect with TLS, and verify the server."""
+def print_connection(details: DatabaseDetailsJson, user: str = "USER", database: str = "DATABASE") -> None:
+    """Print the commands that fetch the instance's CA certificate, and connect with psql while verifying the server."""
     record = details["record"]
-    file, user, database = (quote(each, safe="") for each in (f"{record['name']}-ca.pem", user, database))
+    file = quote(f"{record['name']}-ca.pem", safe="")
+    user = quote(user, safe="")
+    database = quote(database, safe="")
     hosts = {"To connect": details["host_name"], "From outside": details["public_address"]}
     lines = ["", "To get its CA certificate:", f"  {command_text('certificate', record)} > {file}"]
     for heading, host in hosts.items():
-        url = f"postgresql://{user}@{host}:{details['port']}/{database}?sslmode=verify-full&sslrootcert={file}"
-        lines += [f"{heading}:", f"  psql {shlex.quote(url)}"] * bool(host)
+        if host:
+            url = f"postgresql://{user}@{host}:{details['port']}/{database}?sslmode=verify-full&sslrootcert={file}"
+            lines += [f"{heading}:", f"  psql {shlex.quote(url)}"]
     click.echo("\n".join(map(safe_text, lines)))
 
 
-def instance_pairs(details: Fields) -> Pairs:
+def instance_pairs(details: DatabaseDetailsJson) -> Pairs:
+    """Return the labels and values that `database show` prints of an instance. Empty values are not printed."""
     record = details["record"]
-    report, source = record["report"], record["source"]
+    report = record["report"]
+    source = record["source"]
+    state = state_text(details)
+    if record["stage"]:
+        state += f": {record['stage']}"
     origin = "a copy" if source.get("is_copy") else f"as it was at {moment_text(source.get('moment_s', 0))}"
     survives = ANSWERS[details["survives_host"]]
+    if details["copies"]:
+        survives += f" ({details['copies']})"
     return [
         ("name", record["name"]),
         ("id", record["id"]),
         ("project", record["project"]),
-        ("state", ": ".join(filter(None, (state_text(details), record["stage"])))),
+        ("state", state),
         ("fault", record["fault"]),
         *(("problem", problem["text"]) for problem in details["problems"]),
         ("restart", report.get("needs_restart") and f"changed settings wait for `{command_text('restart', record)}`"),
@@ -158,45 +171,56 @@ def instance_pairs(details: Fields) -> Pairs:
         ("flavor", record["flavor"]),
         ("zone", details["zone"] and zone_text(details["zone"])),
         ("disk", _disk_text(record)),
-        ("survives host", survives + f" ({details['copies']})" * bool(details["copies"])),
+        ("survives host", survives),
         ("configuration", details["configuration"]),
         ("settings", settings_text(record["settings"])),
         *_backup_pairs(details),
     ]
 
 
-def _backup_pairs(details: Fields) -> Pairs:
+def _backup_pairs(details: DatabaseDetailsJson) -> Pairs:
+    """Return the labels and values of an instance's restorable range, backups and test restores."""
     record = details["record"]
-    every = duration_text(record["backup_every_hours"] * 3600)
-    ended_s = max((each.get("ended_s", 0) for each in record["report"].get("base_backups", ())), default=0)
-    tested = f"every {count_text(record['test_every_days'], 'day')}" if record["test_every_days"] else "only on request"
-    is_testing = record["test_asked_s"] > record["last_test"].get("at_s", 0)
+    bases = f"every {compact_duration(record['backup_every_hours'] * 3600)}"
+    ended_s = max((each.get("ended_s", 0) for each in record["report"].get("base_backups", [])), default=0)
+    if ended_s:
+        bases += f"; the last at {when_text(ended_s)}"
+    tests = f"every {count_text(record['test_every_days'], 'day')}" if record["test_every_days"] else "only on request"
+    if is_testing(record):
+        tests += "; one is running"
     return [
         ("restorable", range_text(details["repository"])),
         *(("not restorable", hole_text(hole)) for hole in holes_of(details["repository"])),
         ("retention", count_text(record["retention_days"], "day")),
-        ("base backups", f"every {every}" + f"; the last at {when_text(ended_s)}" * bool(ended_s)),
-        ("test restores", tested + "; one is running" * is_testing),
+        ("base backups", bases),
+        ("test restores", tests),
         ("last test", last_test_text(record)),
     ]
 
 
-def _disk_text(record: Fields) -> str:
-    report, parts = record["report"], [short_size_text(record["size_bytes"])]
+def is_testing(record: DatabaseRecordJson) -> bool:
+    """Tell whether a test restore was asked for and has not ended yet."""
+    return record["test_asked_s"] > record["last_test"].get("at_s", 0)
+
+
+def _disk_text(record: DatabaseRecordJson) -> str:
+    """Write the disk's size, how full it is, and the limit of its growth."""
+    report = record["report"]
+    parts = [short_size_text(record["size_bytes"])]
     if capacity_bytes := report.get("capacity_bytes"):
-        parts += [f"{report.get('used_bytes', 0) / capacity_bytes:.0%} full"]
-        parts += [f"{size_text(report.get('data_bytes', 0))} in databases"]
+        parts.append(f"{report.get('used_bytes', 0) / capacity_bytes:.0%} full")
+        parts.append(f"{size_text(report.get('data_bytes', 0))} in databases")
     if record["size_bytes_max"] > record["size_bytes"]:
-        parts += [f"grows up to {short_size_text(record['size_bytes_max'])}"]
+        parts.append(f"grows up to {short_size_text(record['size_bytes_max'])}")
     return ", ".join(parts)
 
 
-def settings_text(settings: Fields) -> str:
+def settings_text(settings: Mapping[str, str]) -> str:
     return ", ".join(f"{name}={value}" for name, value in sorted(settings.items()))
 
 
-def repository_pairs(repository: Fields) -> Pairs:
-    """The backups of an instance that was deleted or lost, or that runs at another site."""
+def repository_pairs(repository: RepositoryRecordJson) -> Pairs:
+    """Return the labels and values of the backups of an instance that was deleted or lost, or runs at another site."""
     was = repository["description"]
     deleted = f"deleted at {when_text(was['deleted_s'])}" if was.get("deleted_s") else "only its backups were found"
     return [

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
 import time
 import uuid
 import zlib
@@ -23,13 +22,12 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ringstead.commands.cloud.database.options import instance_argument
-from ringstead.commands.cloud.database.text import note
-from ringstead.commands.cloud.following import Progress
-from ringstead.commands.cloud.narrow_table import terminal_width
+from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session, owner_command
-from ringstead.commands.output import safe_text
+from ringstead.commands.output import print_note, safe_text
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
+from ringstead_common.waiting import polls
 from scheduler.requests import database_transfers as requests
 
 if TYPE_CHECKING:
@@ -45,41 +43,49 @@ _GZIP: Final = 16 + zlib.MAX_WBITS
 
 
 class _Transfer:
-    """One import or export, with its line of progress."""
+    """One import or export, with its line of progress. `key` are the first three fields of each of its requests."""
 
     def __init__(self, session: Session, instance: str, project: str) -> None:
         self.session = session
         self.key = (instance, project, str(uuid.uuid4()))
-        self._progress = Progress()
+        self._instance = instance
+        self._progress = Progress(quiet=session.as_json, fit=True)
         self._may_run = True
 
     def show(self, text: str) -> None:
-        if not self.session.as_json:
-            width = terminal_width() - 10 if sys.stderr.isatty() else None
-            self._progress.show(safe_text(f"{self.key[0]}: {text}")[:width])
+        """Replace the line of progress."""
+        self._progress.show(f"{self._instance}: {text}")
 
     def ask(self, wait_s: float) -> DatabaseTransfer:
-        """Return its state. Raises RingsteadError if it has failed, or its guest has forgotten it."""
-        give_up_s = time.monotonic() + SILENT_S_MAX
-        while True:
-            try:
-                state = self.session.send(requests.FollowDatabaseTransfer(*self.key, wait_s), typed=True)
-                break
-            except RingsteadError as error:
-                if not _is_silence(error) or time.monotonic() > give_up_s:
-                    raise _Unknown(str(error)) from None
-                threading.Event().wait(RETRY_S)
+        """Wait up to `wait_s` for its end, and return its state.
+
+        Raises RingsteadError if it has failed, or its guest has forgotten it.
+        """
+        state = self._follow(wait_s)
         self._may_run = state.state == "running"
         if state.state == "failed":
             raise RingsteadError(state.text)
         return state
 
+    def _follow(self, wait_s: float) -> DatabaseTransfer:
+        """Ask for its state, again and again while nobody answers. Raises _Unknown if that ends without a state."""
+        for _ in polls(SILENT_S_MAX, RETRY_S):
+            try:
+                return self.session.send(requests.FollowDatabaseTransfer(*self.key, wait_s), typed=True)
+            except RingsteadError as error:
+                failure = error
+                if not _is_silence(error):
+                    break
+        raise _Unknown(str(failure))
+
     def end(self) -> None:
         """Cancel it if it still runs, and delete its pieces. The store deletes those that stay after three days."""
         self._progress.clear()
+        request = requests.EndDatabaseTransfer(*self.key, self._may_run)
+        is_gone = False
         with suppress(RingsteadError):
-            while not self.session.send(requests.EndDatabaseTransfer(*self.key, self._may_run), typed=True):
-                pass
+            while not is_gone:
+                is_gone = self.session.send(request, typed=True)
 
 
 class _Unknown(RingsteadError):
@@ -87,12 +93,16 @@ class _Unknown(RingsteadError):
 
 
 def _is_silence(error: RingsteadError) -> bool:
-    """Tell whether the controller or the guest gave no answer, so that the request may have been carried out."""
+    """Tell whether the controller or the guest gave no answer, so that the request may have been carried out.
+
+    The controller's socket gives a refusal only as text, also in earlier releases. So the guest's silence is read from it.
+    """
     return isinstance(error, ClusterDown) or "does not answer" in str(error)
 
 
 @contextmanager
 def _transfer(session: Session, instance: str, project: str) -> Iterator[_Transfer]:
+    """Yield a new transfer. At the block's end, cancel it if it still runs, and delete its pieces."""
     transfer = _Transfer(session, instance, project)
     try:
         yield transfer
@@ -156,10 +166,11 @@ def import_dump(
     session.say(asdict(result), safe_text(f"database {instance}: {result.text}"))
     if not session.as_json:
         for text in result.notes:
-            note(text)
+            print_note(text)
 
 
 def _joined(sources: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
+    """Yield the chunks of all sources, with a line break after each source."""
     for source in sources:
         yield from source
         yield b"\n"
@@ -226,14 +237,16 @@ def export_dump(
         _download(transfer, state.done_bytes, write)
     if not is_for_stdout:
         size_bytes = file.stat().st_size
-        text = (
-            f"database {instance}: exported {database or 'all databases and roles'} to {file} ({size_text(size_bytes)})"
-        )
+        what = database or "all databases and roles"
+        text = f"database {instance}: exported {what} to {file} ({size_text(size_bytes)})"
         session.say({"file": str(file), "format": dump_format, "size_bytes": size_bytes}, safe_text(text))
 
 
 def _download(transfer: _Transfer, total_bytes: int, write: Callable[[bytes], object]) -> None:
-    """Fetch a finished export. A guest has written the pieces, so their size is bounded here."""
+    """Fetch a finished export piece by piece, and pass its data to `write`. Raises RingsteadError if it is damaged.
+
+    A guest has written the pieces, so their size is bounded here.
+    """
     from scheduler.managed_databases.guest_protocol import PACKED_PIECE_BYTES_MAX, TRANSFER_PIECE_BYTES
 
     damaged = RingsteadError("the export was damaged in the store; try again")
@@ -250,7 +263,9 @@ def _download(transfer: _Transfer, total_bytes: int, write: Callable[[bytes], ob
         headings.add(heading)
         done_bytes += len(piece)
         is_last = len(piece) < TRANSFER_PIECE_BYTES
-        if not unpacker.eof or len(headings) > 1 or (is_last and done_bytes != total_bytes):
+        is_from_another_dump = len(headings) > 1
+        has_wrong_length = is_last and done_bytes != total_bytes
+        if not unpacker.eof or is_from_another_dump or has_wrong_length:
             raise damaged
         write(piece)
         if is_last:
@@ -259,7 +274,10 @@ def _download(transfer: _Transfer, total_bytes: int, write: Callable[[bytes], ob
 
 @contextmanager
 def _new_file(path: Path) -> Iterator[Callable[[bytes], object]]:
-    """Give a function that writes to a new file, which only its owner can read, or to standard output."""
+    """Yield a function that writes to a new file, or for `-` to standard output. A name that ends in `.gz` is compressed.
+
+    The file appears only if the block succeeds, and only its owner can read it.
+    """
     if str(path) == "-":
         yield sys.stdout.buffer.write
         return
@@ -267,7 +285,8 @@ def _new_file(path: Path) -> Iterator[Callable[[bytes], object]]:
         raise UsageError(f"{path} exists; remove it, or choose another name")
     partial = path.with_name(f".{path.name[:200]}.{uuid.uuid4().hex[:8]}.partial")
     try:
-        with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with open(descriptor, "wb") as file:
             if path.suffix == ".gz":
                 packer = zlib.compressobj(wbits=_GZIP)
                 yield lambda data: file.write(packer.compress(data))
