@@ -120,7 +120,7 @@ class Datastore:
 
 @dataclass(frozen=True, slots=True)
 class ConfigurationDetails:
-    """`instances` has the id and the displayed name of each instance that uses it."""
+    """A configuration. `instances` has the id and the displayed name of each instance that uses it."""
 
     record: DatabaseConfigurationRecord
     instances: tuple[tuple[str, str], ...] = ()

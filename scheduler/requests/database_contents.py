@@ -15,17 +15,17 @@ if TYPE_CHECKING:
 class ListDatabaseUsers(
     InProject["tuple[DatabaseUser, ...]", AnswerJson["list[DatabaseUserJson]"]], action="database.user-list"
 ):
-    """The users that can log in, without the superuser."""
+    """List the users that can log in, without the superuser."""
 
 
 class AddDatabaseUsers(InProject[None], action="database.user-add"):
-    """CONFLICT if one of them exists, and then none is added."""
+    """Add users. CONFLICT if one of them exists, and then none is added."""
 
     users: tuple[NewUser, ...] = field(repr=False)
 
 
 class UpdateDatabaseUser(InProject[None], action="database.user-set"):
-    """What is empty stays. A new name needs no new password."""
+    """Change a user's password, name or databases. What is empty stays. A new name needs no new password."""
 
     user: str
     password: str = field(default="", repr=False)
@@ -35,7 +35,7 @@ class UpdateDatabaseUser(InProject[None], action="database.user-set"):
 
 
 class DeleteDatabaseUser(InProject[None], action="database.user-delete"):
-    """What the user owns stays, and goes to the owner of its database."""
+    """Delete a user. What it owns stays, and goes to the owner of its database."""
 
     user: str
 
@@ -43,17 +43,17 @@ class DeleteDatabaseUser(InProject[None], action="database.user-delete"):
 class ListLogicalDatabases(
     InProject["tuple[LogicalDatabase, ...]", AnswerJson["list[LogicalDatabaseJson]"]], action="database.db-list"
 ):
-    """Without the templates and `postgres`."""
+    """List the databases inside the instance, without the templates and `postgres`."""
 
 
 class AddLogicalDatabases(InProject[None], action="database.db-add"):
-    """CONFLICT if one of them exists, and then none is added."""
+    """Add databases. CONFLICT if one of them exists, and then none is added."""
 
     databases: tuple[LogicalDatabase, ...]
 
 
 class DeleteLogicalDatabase(InProject[None], action="database.db-delete"):
-    """With all its data. Its connections are closed."""
+    """Delete a database with all its data, and close its connections."""
 
     database: str
 

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 
 class PutDatabaseImportPiece(InProject[None], action="database.import-piece"):
+    """Store the piece of an import with this index."""
+
     transfer: str
     index: int
     content: bytes = field(repr=False)
@@ -44,6 +46,8 @@ class StartDatabaseExport(InProject[None], action="database.export"):
 
 
 class ReadDatabaseExportPiece(InProject[bytes], action="database.export-piece", reads=True):
+    """Return the piece of an export with this index."""
+
     transfer: str
     index: int
 

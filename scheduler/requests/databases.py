@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class CreateDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.create"):
-    """A new instance. With `source` or `backup` it is a restore, and what is left out is as in the old instance.
+    """Create an instance. With `source` or `backup` it is a restore, and what is left out is as in the old instance.
 
     That does not hold for `is_public`; nor, in a cloud from before 0.5, for `size_bytes_max` and the schedules.
 
@@ -76,7 +76,7 @@ class CreateDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJso
 class ListDatabases(
     Request["tuple[DatabaseDetails, ...]", AnswerJson["list[DatabaseDetailsJson]"]], action="database.list"
 ):
-    """All instances, or those of a project. The scratch instances of test restores are left out."""
+    """List all instances, or those of a project. The scratch instances of test restores are left out."""
 
     project: str = ""
     id: str = ""
@@ -87,7 +87,7 @@ class ListDatabases(
 class ListDatabaseParts(
     Request["tuple[DatabasePart, ...]", AnswerJson["list[DatabasePartJson]"]], action="database.part-list"
 ):
-    """The parts of all instances, or of those of a project. Also those of test restores."""
+    """List the parts of all instances, or of those of a project, with those of test restores."""
 
     project: str = ""
     part_ids: tuple[str, ...] | None = None
@@ -95,7 +95,7 @@ class ListDatabaseParts(
 
 
 class ShowDatabase(Request["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.show"):
-    """An instance. With `wait_s`, it first waits that long, 20 s at most, for another stage or the end of its change."""
+    """Show an instance. With `wait_s`, first wait that long, 20 s at most, for another stage or the end of its change."""
 
     name: str
     project: str = ""
@@ -103,7 +103,10 @@ class ShowDatabase(Request["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]]
 
 
 class UpdateDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.set"):
-    """None stays as it is. A setting of None goes back to its default, and an empty `configuration` is detached."""
+    """Change an instance's name, access, settings or schedules.
+
+    None stays as it is. A setting of None goes back to its default, and an empty `configuration` is detached.
+    """
 
     new_name: str | None = None
     allowed: tuple[str, ...] | None = None
@@ -122,7 +125,7 @@ class RestartDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJs
 
 
 class ResizeDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.resize"):
-    """Another flavor, which restarts it; a larger disk; or both."""
+    """Give an instance another flavor, which restarts it; a larger disk; or both."""
 
     flavor: str = ""
     size_bytes: int = 0
@@ -139,7 +142,7 @@ class UpgradeDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJs
 
 
 class DeleteDatabase(InProject["DatabaseDetails", AnswerJson["DatabaseDetailsJson"]], action="database.delete"):
-    """Its backups stay until their retention ends. With `force`, log that is not archived yet is lost."""
+    """Delete an instance. Its backups stay until their retention ends. With `force`, unarchived log is lost."""
 
     force: bool = False
 
@@ -149,19 +152,22 @@ class TestDatabaseRestore(InProject["DatabaseDetails", AnswerJson["DatabaseDetai
 
 
 class ShowDatabaseLog(InProject[str, AnswerJson[str]], action="database.log", reads=True):
-    """The end of the server's log. It can quote data, so readers may not see it."""
+    """Return the end of PostgreSQL's log. It can quote data, so readers may not see it."""
 
     line_count: int = 100
 
 
 class ListDatastores(Request["tuple[Datastore, ...]", AnswerJson["list[DatastoreJson]"]], action="datastore.list"):
-    """The versions that have an image, the newest first."""
+    """List the versions that have an image, the newest first."""
 
 
 class ListDatabaseRepositories(
     Request["tuple[RepositoryRecord, ...]", AnswerJson["list[RepositoryRecordJson]"]], action="database.repository-list"
 ):
-    """The backups of all instances, also of deleted ones. `name` asks for the one that a restore of that name would use."""
+    """List the repositories of all instances, also of deleted ones.
+
+    `name` asks for the one that a restore of that name would use.
+    """
 
     project: str = ""
     name: str = ""
@@ -196,7 +202,7 @@ class PurgeDatabaseRepository(
 class CreateDatabaseBackup(
     InProject["DatabaseBackupRecord", AnswerJson["DatabaseBackupRecordJson"]], action="database-backup.create"
 ):
-    """A base backup of `instance` now. It is incremental if it has a `parent`, or asks for it and there is one."""
+    """Take a base backup of `instance` now. It is incremental if it has a `parent`, or asks for it and there is one."""
 
     instance: str
     description: str = ""
@@ -210,7 +216,7 @@ class ListDatabaseBackups(
     Request["tuple[DatabaseBackupRecord, ...]", AnswerJson["list[DatabaseBackupRecordJson]"]],
     action="database-backup.list",
 ):
-    """Named backups, the newest first."""
+    """List named backups, the newest first."""
 
     project: str = ""
     instance_id: str = ""
@@ -220,7 +226,7 @@ class ListDatabaseBackups(
 class DeleteDatabaseBackup(
     InProject["DatabaseBackupRecord", AnswerJson["DatabaseBackupRecordJson"]], action="database-backup.delete"
 ):
-    """Forget its name. Its moment can be restored until the retention ends."""
+    """Forget a backup's name. Its moment can be restored until the retention ends."""
 
 
 class CreateDatabaseConfiguration(InProject["ConfigurationDetails"], action="database-configuration.create"):
@@ -241,7 +247,7 @@ class ListDatabaseConfigurations(
 
 
 class UpdateDatabaseConfiguration(InProject["ConfigurationDetails"], action="database-configuration.set"):
-    """Its instances follow. With `replaces`, the settings that are not given go back to their defaults."""
+    """Change a configuration. Its instances follow. With `replaces`, settings that are not given get their defaults."""
 
     settings: Mapping[str, str | None] = field(default_factory=dict, hash=False)
     replaces: bool = False
@@ -251,4 +257,4 @@ class UpdateDatabaseConfiguration(InProject["ConfigurationDetails"], action="dat
 
 
 class DeleteDatabaseConfiguration(InProject["ConfigurationDetails"], action="database-configuration.delete"):
-    """One that no instance uses."""
+    """Delete a configuration that no instance uses."""

@@ -129,7 +129,7 @@ class DatabaseRecord:
     group_id: str
     floating_id: str
     certificate: str
-    """That of its own certificate authority, in PEM."""
+    """The certificate of its own certificate authority, in PEM."""
     display_name: str | None = None
     subnet_id: str = ""
     address: str = ""
@@ -160,11 +160,14 @@ class DatabaseRecord:
     changed_s: float = 0.0
     """When a request last changed it."""
     flavor_id: str = field(default="", kw_only=True)
-    """That of `flavor`, once a resize has asked for it. It tells a flavor from a deleted one of the same name."""
+    """The id of `flavor`, once a resize has asked for it. It tells a flavor from a deleted one of the same name."""
 
     def wants_other_flavor(self, server: ServerRecord) -> bool:
-        """Whether its server has to be resized."""
-        return server.flavor != self.flavor or self.flavor_id not in ("", server.flavor_id or self.flavor_id)
+        """Tell whether its server has to be resized: that has another flavor, or an earlier one of the same name."""
+        if server.flavor != self.flavor:
+            return True
+        are_ids_known = bool(self.flavor_id and server.flavor_id)
+        return are_ids_known and self.flavor_id != server.flavor_id
 
     generation: int = 0
     """Each request that changes it adds one."""
@@ -174,15 +177,17 @@ class DatabaseRecord:
 
     @property
     def is_reading_source(self) -> bool:
+        """Whether it is being restored or copied, and so still needs its source's repository."""
         return bool(self.source.repository_id) and self.state is DatabaseState.BUILDING and not self.has_data
 
     @property
     def may_have_data(self) -> bool:
-        """A guest may have finished its restore unseen, and then lets the restored users in."""
+        """Whether its volume has data, or may have. A guest may have finished its restore unseen, and then lets users in."""
         return self.has_data or self.source.is_sent
 
     @property
     def part_ids(self) -> tuple[str, ...]:
+        """The ids that are reserved for its server, volume, port, security group and floating IP."""
         return (self.server_id, self.volume_id, self.port_id, self.group_id, self.floating_id)
 
 
@@ -233,7 +238,7 @@ class RepositoryDescription(JsonFields):
     """A description with an earlier value does not shorten the retention in the store."""
     deleted_s: float = 0.0
     extensions: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
-    """Those beyond contrib that its images have had. Like `libc`, the image of a restore must have them."""
+    """The extensions beyond contrib that its images have had. Like `libc`, the image of a restore must have them."""
     libc: str = field(default="", metadata=OMIT_DEFAULT)
     size_bytes_max: int | None = None
     """This and the schedules are None if release 0.4 wrote the description."""
@@ -280,7 +285,7 @@ class DatabaseBackupRecord:
     display_name: str | None = None
     description: str = ""
     parent_id: str = ""
-    """Set in an incremental one."""
+    """The backup that an incremental one builds on; empty in a full one."""
     moment_s: float = 0.0
     stored_bytes: int = 0
     fault: str = ""

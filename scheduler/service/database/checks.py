@@ -190,5 +190,5 @@ def new_verifier(engine: DatabaseEngine, password: str) -> str:
 async def check_room(context: Context, project: str, needs: Sequence[Need], **counts: int) -> None:
     """Raise ServiceError if these needs and counts would exceed a quota of the project, or the room on the hosts."""
     for shortage in await context.handle(CheckRoom(project, tuple(needs), counts)):
-        is_quota = shortage.quota or shortage.text.startswith("the quota")
-        raise ServiceError(ErrorKind.QUOTA if is_quota else ErrorKind.CAPACITY, shortage.text)
+        kind = ErrorKind.QUOTA if shortage.is_quota else ErrorKind.CAPACITY
+        raise ServiceError(kind, shortage.text)
