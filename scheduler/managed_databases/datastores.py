@@ -148,7 +148,8 @@ def find_datastore(connection: Connection, engine: str, version: str, needed: Fe
     offered = [each for each in datastores(connection) if each.engine == name]
     for each in offered:
         if version in ("", each.version, each.full_version):
-            if fitting := newest_fitting(all_images(connection), name, each.version, needed):
+            fitting = newest_fitting(all_images(connection), name, each.version, needed)
+            if fitting:
                 return fitting
             raise RequestError(unfit_text(each, needed))
     if not offered:

@@ -33,7 +33,10 @@ def is_healthy(record: DatabaseRecord, now_s: float) -> bool:
 
 
 def is_held(record: DatabaseRecord) -> bool:
-    """Tell whether controllers leave it alone until its next request, because they kept dying in it."""
+    """Tell whether controllers leave an instance alone until its next request, because they kept dying in its work.
+
+    The stored record has no field for that. Its fault begins with HELD, which is thus a part of the stored format.
+    """
     return record.fault.startswith(HELD)
 
 

@@ -45,7 +45,8 @@ class InstanceSecrets:
 
 def seal(connection: Connection, secrets: PoolSecrets, instance_id: str, value: InstanceSecrets) -> None:
     """Encrypt an instance's secrets, and store them in place of the earlier ones."""
-    sealed = secrets.seal_json(f"secret of database {instance_id}", converter().unstructure(value))
+    fields = converter().unstructure(value)
+    sealed = secrets.seal_json(f"secret of database {instance_id}", fields)
     if not store.change(connection, DatabaseSecretsRecord, instance_id, sealed=sealed):
         store.add(connection, DatabaseSecretsRecord(instance_id, sealed))
 

@@ -23,6 +23,7 @@ routes = Routes()
 @root.get("/v1.0", Rule.PUBLIC)
 @root.get("/v1.0/", Rule.PUBLIC)
 async def show_version(call: Call) -> Json:
+    """Return the document of the API's one version, with its link."""
     links = [{"rel": "self", "href": f"{call.url}/database/v1.0/"}]
     return {"version": {"id": "v1.0", "status": "CURRENT", "updated": "2012-08-01T00:00:00Z", "links": links}}
 

@@ -40,7 +40,12 @@ def new_databases(body: Fields) -> tuple[LogicalDatabase, ...]:
 def new_users(body: Fields) -> tuple[NewUser, ...]:
     """Parse the list `users` of a request's body."""
     given = [each.only("name", "password", "databases", host=ANY_HOST) for each in body.parts("users")]
-    return tuple(NewUser(each.text("name"), _filled(each, "password"), _database_names(each)) for each in given)
+    users = []
+    for each in given:
+        name = each.text("name")
+        password = _filled(each, "password")
+        users.append(NewUser(name, password, _database_names(each)))
+    return tuple(users)
 
 
 def _database_names(body: Fields) -> tuple[str, ...]:
@@ -72,7 +77,8 @@ async def _target(call: Call) -> tuple[str, str]:
 
 @routes.get("/databases", Rule.READER)
 async def list_databases(call: Call) -> Json:
-    found = await call.ask(ListLogicalDatabases(*await _target(call)))
+    target = await _target(call)
+    found = await call.ask(ListLogicalDatabases(*target))
     views = [{"name": each.name, "character_set": each.encoding, "collate": each.collation} for each in found]
     return paged(call, "databases", views, "name")
 
@@ -86,7 +92,8 @@ async def add_databases(call: Call) -> None:
 
 @routes.delete("/databases/{database_name}", Rule.MEMBER, 202)
 async def delete_database(call: Call) -> None:
-    await call.ask(DeleteLogicalDatabase(*await _target(call), call.path("database_name")))
+    target = await _target(call)
+    await call.ask(DeleteLogicalDatabase(*target, call.path("database_name")))
 
 
 def _user(user: DatabaseUser) -> Json:
@@ -101,7 +108,8 @@ def _user_name(call: Call) -> str:
 
 @routes.get("/users", Rule.READER)
 async def list_users(call: Call) -> Json:
-    found = await call.ask(ListDatabaseUsers(*await _target(call)))
+    target = await _target(call)
+    found = await call.ask(ListDatabaseUsers(*target))
     return paged(call, "users", [_user(each) for each in found], "name")
 
 
@@ -126,7 +134,8 @@ async def change_passwords(call: Call) -> None:
 
 @routes.get("/users/{user_name}", Rule.READER)
 async def show_user(call: Call) -> Json:
-    for each in await call.ask(ListDatabaseUsers(*await _target(call))):
+    target = await _target(call)
+    for each in await call.ask(ListDatabaseUsers(*target)):
         if each.name == _user_name(call):
             return {"user": _user(each)}
     raise ApiError(404, f"the instance has no user {_user_name(call)!r}")
@@ -144,7 +153,8 @@ async def update_user(call: Call) -> None:
 
 @routes.delete("/users/{user_name}", Rule.MEMBER, 202)
 async def delete_user(call: Call) -> None:
-    await call.ask(DeleteDatabaseUser(*await _target(call), _user_name(call)))
+    target = await _target(call)
+    await call.ask(DeleteDatabaseUser(*target, _user_name(call)))
 
 
 @routes.get("/users/{user_name}/databases", Rule.READER)
@@ -188,4 +198,6 @@ async def enable_root(call: Call) -> Json:
 
 @routes.delete("/root", Rule.MEMBER, 204)
 async def disable_root(call: Call) -> None:
-    await call.ask(SetDatabaseRoot(*await _target(call)))
+    """Keep the superuser from logging in."""
+    target = await _target(call)
+    await call.ask(SetDatabaseRoot(*target))

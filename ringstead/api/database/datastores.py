@@ -170,7 +170,8 @@ def _flavor(call: Call, flavor: FlavorRecord) -> Json:
 
 @routes.get("/flavors", Rule.READER)
 async def list_flavors(call: Call) -> Json:
-    return {"flavors": [_flavor(call, each) for each in await call.ask(ListFlavors())]}
+    flavors = await call.ask(ListFlavors())
+    return {"flavors": [_flavor(call, each) for each in flavors]}
 
 
 @routes.get("/datastores/{datastore}/versions/{version}/flavors", Rule.READER)

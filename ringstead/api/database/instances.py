@@ -122,6 +122,7 @@ async def list_instances(call: Call) -> Json:
 
 @routes.get("/mgmt/instances", Rule.ADMIN)
 async def list_all_instances(call: Call) -> Json:
+    """List the instances of all projects, or of the one in `project_id`, for an administrator."""
     query = call.query.only("limit", "marker", "include_clustered", "project_id", deleted="False")
     return await _list(call, query.text("project_id", ""))
 
@@ -134,7 +135,10 @@ async def show_instance(call: Call) -> Json:
 def _flavor(fields: Fields) -> str:
     """Return the flavor that `flavorRef` names. Trove takes a number, an ID or a link."""
     value = fields.values.get("flavorRef")
-    return str(value) if isinstance(value, int) else fields.text("flavorRef").rpartition("/")[2]
+    if isinstance(value, int):
+        return str(value)
+    _, _, flavor_id = fields.text("flavorRef").rpartition("/")
+    return flavor_id
 
 
 def _size_bytes(volume: Fields) -> int:
@@ -241,7 +245,8 @@ async def update_instance(call: Call) -> None:
     if "replica_of" in body or "slave_of" in body:
         raise ApiError(400, "there are no replicas, so none can be detached")
     if "datastore_version" in body:
-        return await _upgrade(call, record, body.only("datastore_version").text("datastore_version"))
+        version = body.only("datastore_version").text("datastore_version")
+        return await _upgrade(call, record, version)
     body.only("name", "configuration", "access")
     access = body.part("access", required=False).only("is_public", "allowed_cidrs")
     is_public, allowed = _changed_access(record, access) if access.values else (None, None)
@@ -284,6 +289,18 @@ async def _upgrade(call: Call, record: DatabaseRecord, wanted: str) -> None:
     await call.ask(UpgradeDatabase(record.id, record.project))
 
 
+async def _resize(call: Call, record: DatabaseRecord, wanted: Fields) -> None:
+    """Give an instance the flavor, the volume size or both that a body asks for. Without a size it needs a flavor."""
+    size_bytes = 0
+    if "volume" in wanted:
+        size_bytes = _size_bytes(wanted.part("volume").only("size"))
+    flavor = ""
+    if "flavorRef" in wanted or not size_bytes:
+        flavor = _flavor(wanted)
+    with references():
+        await call.ask(ResizeDatabase(record.id, record.project, flavor, size_bytes))
+
+
 @routes.post(f"{INSTANCE}/action", Rule.MEMBER, 202)
 async def act(call: Call) -> None:
     """Run the action that the body names: `restart`, `resize` or `reset_status`.
@@ -296,11 +313,7 @@ async def act(call: Call) -> None:
         case ["restart"]:
             await call.ask(RestartDatabase(record.id, record.project))
         case ["resize"]:
-            wanted = body.part("resize").only("flavorRef", "volume")
-            size_bytes = _size_bytes(wanted.part("volume").only("size")) if "volume" in wanted else 0
-            flavor = _flavor(wanted) if "flavorRef" in wanted or not size_bytes else ""
-            with references():
-                await call.ask(ResizeDatabase(record.id, record.project, flavor, size_bytes))
+            await _resize(call, record, body.part("resize").only("flavorRef", "volume"))
         case ["reset_status"]:
             if record.state is DatabaseState.DELETING:
                 await call.ask(DeleteDatabase(record.id, record.project, force=True))

@@ -269,7 +269,8 @@ class Instance:
             self._server.forget_last_boot()
         machine.make_folder(machine.home)
         if self._saved_file.exists():
-            self._saved = wire.decode(Configure, json.loads(self._saved_file.read_bytes()))
+            stored = json.loads(self._saved_file.read_bytes())
+            self._saved = wire.decode(Configure, stored)
         self._is_mounted = True
         self._update_status(has_data=machine.data.exists(), disk_bytes=self._volume.size_bytes)
         return True

@@ -69,6 +69,7 @@ def _write_end(device: Path, content: bytes) -> None:
 
 
 def _serial(device: Path) -> str:
+    """Return a virtual disk's serial number, which is the beginning of its volume's id."""
     return Path("/sys/block", device.name, "serial").read_text().strip()
 
 

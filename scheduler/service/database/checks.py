@@ -161,7 +161,8 @@ async def checked_additions(
     logins = []
     for user in users:
         check_databases(engine, user.databases)
-        logins.append(Login(user.name, new_verifier(engine, user.password), tuple(user.databases)))
+        verifier = new_verifier(engine, user.password)
+        logins.append(Login(user.name, verifier, tuple(user.databases)))
         await trio.lowlevel.checkpoint()  # a verifier takes some milliseconds
     return Add(tuple(databases), tuple(logins))
 

@@ -27,7 +27,8 @@ from scheduler.transactions.operations import InUse, TransactionContext, check_n
 def _details(connection: Connection, record: Configuration) -> ConfigurationDetails:
     """Return a configuration with the instances that use it."""
     users = store.all_of(connection, DatabaseRecord, configuration_id=record.id)
-    return ConfigurationDetails(record, tuple((each.id, displayed(each)) for each in users))
+    instances = tuple((each.id, displayed(each)) for each in users)
+    return ConfigurationDetails(record, instances)
 
 
 @handles(requests.CreateDatabaseConfiguration)
@@ -62,7 +63,8 @@ async def list_configurations(
 
     def read(connection: Connection) -> tuple[ConfigurationDetails, ...]:
         found = store.of_project(connection, Configuration, request.project, request.id)
-        return tuple(_details(connection, each) for each in context.visible("database-configuration", found))
+        shown = context.visible("database-configuration", found)
+        return tuple(_details(connection, each) for each in shown)
 
     return await context.read(read)
 

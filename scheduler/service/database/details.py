@@ -48,6 +48,7 @@ def describer(context: Context, connection: Connection) -> Callable[[DatabaseRec
     flavor_ids = {each.name: each.id for each in store.all_of(connection, FlavorRecord)}
 
     def describe(stored: DatabaseRecord) -> DatabaseDetails:
+        """Return an instance's details: its addresses, health, safety and problems, with texts that the caller may read."""
         test = replace(stored.last_test, text=context.readable(stored.last_test.text))
         record = replace(stored, fault=context.readable(stored.fault), last_test=test)
         instance = read_instance(connection, record)
@@ -135,7 +136,8 @@ async def _await_progress(context: Context, shown: DatabaseRecord, wait_s: float
 
     async def read_progress() -> object:
         look_up = context.tools.database.look_up
-        return _progress(await look_up(lambda connection: store.find(connection, DatabaseRecord, shown.id)))
+        record = await look_up(lambda connection: store.find(connection, DatabaseRecord, shown.id))
+        return _progress(record)
 
     before = await read_progress()
     # A fault that is shown may be reworded for the caller, so it can't be compared with the stored one.

@@ -90,7 +90,9 @@ async def _source_at(context: Context, repository: RepositoryRecord, moment_s: f
 
 
 def _utc_text(time_s: float) -> str:
-    return f"{datetime.fromtimestamp(time_s, UTC).replace(tzinfo=None).isoformat(' ')} UTC"
+    """Write a time as `2026-12-31 14:05:00 UTC`, with microseconds if it has any."""
+    moment = datetime.fromtimestamp(time_s, UTC).replace(tzinfo=None)
+    return f"{moment.isoformat(' ')} UTC"
 
 
 def _requested_repository(connection: Connection, request: CreateDatabase) -> tuple[RepositoryRecord, float | None]:

@@ -46,8 +46,10 @@ async def _create_form(visit: Visit) -> Form:
     """Return the form for a new instance. Raises Refused if this cloud can't create one."""
     if notice := await obstacle(visit):
         raise Refused(f"{notice.text}.", 409)
-    versions = {one.version: _datastore_text(one) for one in await visit.ask(databases.ListDatastores())}
-    taken = (one.record.name for one in await visit.ask(databases.ListDatabases(visit.project)))
+    stores = await visit.ask(databases.ListDatastores())
+    versions = {one.version: _datastore_text(one) for one in stores}
+    instances = await visit.ask(databases.ListDatabases(visit.project))
+    taken = [one.record.name for one in instances]
     return Form(
         [
             things.name_field(things.free_name("db", taken)),
@@ -178,12 +180,15 @@ async def upgrade(visit: Visit) -> Done:
     old = (await named_instance(visit)).record
     version = visit.text("version")
     new_name = "" if version == old.version else visit.text("new_name")
-    new = (await visit.ask(databases.UpgradeDatabase(*target(visit), version, new_name))).record
-    return Done(f"Upgrading {displayed(old)}", go=url("/databases/show", key_of(new)))
+    new = await visit.ask(databases.UpgradeDatabase(*target(visit), version, new_name))
+    next_page = url("/databases/show", key_of(new.record))
+    return Done(f"Upgrading {displayed(old)}", go=next_page)
 
 
 @routes.action("/databases/delete", "Delete", cloud("database.delete"), form=_DELETE, danger=True, bulk=True)
 async def delete(visit: Visit) -> Done:
-    record = (await visit.ask(databases.DeleteDatabase(*target(visit), visit.flag("force")))).record
+    """Delete an instance. From the instance's own pages, go on to the list."""
+    request = databases.DeleteDatabase(*target(visit), force=visit.flag("force"))
+    record = (await visit.ask(request)).record
     next_page = url("/databases") if visit.flag("leave") else ""
     return Done(f"Deleting {displayed(record)}", go=next_page)

@@ -32,6 +32,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import exact_size
+from ringstead_common.counts import count_text
 from scheduler.managed_databases.inheritance import inherited
 from scheduler.records.applications.databases import (
     DatabaseBackupRecord,
@@ -109,24 +110,19 @@ def _without_instance(repository: RepositoryRecord, blocks: Sequence[Block]) -> 
     return Page(repository.name, [notice, *blocks], subtitle=subtitle, crumbs=CRUMBS)
 
 
-def _span(count: int, unit: str) -> str:
-    """Write a count with its unit, such as `1 day` or `7 days`."""
-    return f"1 {unit}" if count == 1 else f"{count} {unit}s"
-
-
 def _policy(record: DatabaseRecord) -> Block:
     """Return the facts of an instance's backup policy and of its test restores, side by side."""
     key = key_of(record)
     test = record.last_test
     bases = record.report.base_backups
     policy: dict[str, Cell] = {
-        "Retention": _span(record.retention_days, "day"),
-        "Base backups": f"every {_span(record.backup_every_hours, 'hour')}",
+        "Retention": count_text(record.retention_days, "day"),
+        "Base backups": f"every {count_text(record.backup_every_hours, 'hour')}",
         "Last base backup": moment_text(max((each.ended_s for each in bases), default=0)),
     }
     results = {True: Badge("passed", "good"), False: Badge("failed", "bad"), None: Badge("not tried", "warn")}
     tests: dict[str, Cell] = {
-        "Schedule": f"every {_span(record.test_every_days, 'day')}" if record.test_every_days else "none",
+        "Schedule": f"every {count_text(record.test_every_days, 'day')}" if record.test_every_days else "none",
         "Last test": (results[test.passed], moment_text(test.at_s)) if test.at_s else "",
         "Result": Badge("running", "busy") if record.test_asked_s > test.at_s else as_sentence(test.text),
     }
@@ -188,7 +184,8 @@ async def _restore_form(visit: Visit) -> Form:
     old = repository.description
     networks = await things.network_choices(visit)
     flavors = await things.flavor_choices(visit, with_disk=False)
-    taken = (one.record.name for one in await visit.ask(databases.ListDatabases(repository.project)))
+    instances = await visit.ask(databases.ListDatabases(repository.project))
+    taken = [one.record.name for one in instances]
     return Form(
         [
             Field("new_name", "Name of the new instance", value=things.free_name(old.name, taken), required=True),
@@ -239,6 +236,7 @@ async def _policy_form(visit: Visit) -> Form:
 
 @routes.action("/databases/backups/policy", "Change policy", cloud("database.set"), form=_policy_form)
 async def change_policy(visit: Visit) -> Done:
+    """Change an instance's retention, and its schedules of base backups and test restores."""
     days, hours, test_days = map(visit.integer, _POLICY)
     request = databases.UpdateDatabase(
         *target(visit), retention_days=days, backup_every_hours=hours, test_every_days=test_days
@@ -257,7 +255,8 @@ async def start_test(visit: Visit) -> Done:
 async def _backup_form(visit: Visit) -> Form:
     """Return the form for a named backup, with a name that is free."""
     record = (await named_instance(visit)).record
-    taken = (one.name for one in await visit.ask(databases.ListDatabaseBackups(record.project)))
+    backups = await visit.ask(databases.ListDatabaseBackups(record.project))
+    taken = [one.name for one in backups]
     name = things.name_field(things.free_name(record.name, taken))
     return Form([name, Field("description", "Description"), things.new_id_field()], "It expires with the retention.")
 
@@ -274,5 +273,7 @@ async def create_backup(visit: Visit) -> Done:
 
 @routes.action("/databases/backups/delete", "Delete", cloud("database-backup.delete"), form=_FORGET, danger=True)
 async def delete_backup(visit: Visit) -> Done:
-    record = await visit.ask(databases.DeleteDatabaseBackup(visit.exact("backup"), things.project_of(visit)))
+    """Forget a named backup. Its moment stays restorable."""
+    request = databases.DeleteDatabaseBackup(visit.exact("backup"), things.project_of(visit))
+    record = await visit.ask(request)
     return Done(f"Deleted the backup {displayed(record)}")

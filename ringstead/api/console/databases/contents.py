@@ -127,16 +127,21 @@ async def delete_database(visit: Visit) -> Done:
 async def _granted(visit: Visit) -> tuple[str, ...]:
     """Return the databases in which the visit's user has all rights now."""
     users = await visit.ask(contents.ListDatabaseUsers(*target(visit)))
-    return next((one.databases for one in users if one.name == visit.exact("user")), ())
+    for user in users:
+        if user.name == visit.exact("user"):
+            return user.databases
+    return ()
 
 
 async def _databases_field(visit: Visit, chosen: tuple[str, ...] = ()) -> Field:
     """Return checkboxes for the instance's databases, with the chosen ones ticked."""
-    choices = {one.name: one.name for one in await visit.ask(contents.ListLogicalDatabases(*target(visit)))}
+    databases = await visit.ask(contents.ListLogicalDatabases(*target(visit)))
+    choices = {one.name: one.name for one in databases}
     return Field("databases", "All rights in", "checkboxes", choices=choices, value=chosen)
 
 
 async def _user_form(visit: Visit) -> Form:
+    """Return the form for a new user: its name and its databases."""
     name = Field("user", "Name", required=True, help="The password is generated, and shown once.")
     return Form([name, await _databases_field(visit)])
 
@@ -194,5 +199,6 @@ async def enable_root(visit: Visit) -> Done:
 
 @routes.action("/databases/root/disable", "Disable", cloud("database.root-set"))
 async def disable_root(visit: Visit) -> Done:
+    """Keep the superuser from logging in."""
     await visit.ask(contents.SetDatabaseRoot(*target(visit)))
     return Done("The superuser can no longer log in")

@@ -160,7 +160,8 @@ def restore(session: Session, instance: str, new_name: str, backup: str | None, 
         options["source"] = instance
     details = session.send(_request(new_name, **options))["answer"]
     origin = details["record"]["source"]
-    click.echo(safe_text(f"restoring {origin['name']} as it was at {moment_text(origin['moment_s'])}"), err=True)
+    moment = moment_text(origin["moment_s"])
+    click.echo(safe_text(f"restoring {origin['name']} as it was at {moment}"), err=True)
     found = session.send(ListDatabaseRepositories(options["project"], origin["repository_id"]))["answer"]
     if found:
         _note_hole(found[0], origin["moment_s"])

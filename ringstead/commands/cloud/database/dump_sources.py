@@ -23,10 +23,11 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Final, TypeVar
 
 from ringstead.errors import RingsteadError, UsageError
 
+T = TypeVar("T")
 CHUNK_BYTES: Final = 1 << 20
 _HEAD_BYTES: Final = 1024
 _UNPACKERS: Final = {b"\x1f\x8b": gzip.open, b"BZh": bz2.open, b"\xfd7zXZ\0": lzma.open}
@@ -54,7 +55,7 @@ def file_script(path: Path) -> Iterator[bytes]:
     is_stdin = str(path) == "-"
     try:
         with open(0 if is_stdin else path, "rb", closefd=not is_stdin) as file:
-            yield from _script_in(path, iter(partial(file.read, CHUNK_BYTES), b""))
+            yield from _script_in(path, _chunks(file))
     except (EOFError, zlib.error, lzma.LZMAError, gzip.BadGzipFile) as error:
         raise RingsteadError(f"{path} is damaged or cut off ({error}); copy it again") from None
     except OSError as error:
@@ -105,11 +106,11 @@ def _script_in(path: Path, chunks: Iterator[bytes], *, is_unpacked: bool = False
     while len(head) < _HEAD_BYTES and (chunk := next(chunks, b"")):
         head += chunk
     content = chain([head], chunks)
-    unpacker = next((each for magic, each in _UNPACKERS.items() if head.startswith(magic)), None)
-    program = next((each for magic, each in _UNPACKING_PROGRAMS.items() if head.startswith(magic)), None)
+    unpacker = _by_magic(_UNPACKERS, head)
+    program = _by_magic(_UNPACKING_PROGRAMS, head)
     if unpacker and not is_unpacked:
         with unpacker(_Reader(content)) as file:  # type: ignore[operator]
-            yield from _script_in(path, iter(partial(file.read, CHUNK_BYTES), b""), is_unpacked=True)
+            yield from _script_in(path, _chunks(file), is_unpacked=True)
     elif program and not is_unpacked:
         if not shutil.which(program):
             raise RingsteadError(f"{path} is packed with {program}; install that program, or unpack the file")
@@ -121,7 +122,22 @@ def _script_in(path: Path, chunks: Iterator[bytes], *, is_unpacked: bool = False
         yield from _restored(path, "--format=tar", content)
     else:
         _check_text(path, head)
-        yield from _with_unix_lines(chain([head.removeprefix(_BYTE_ORDER_MARK)], chunks), head)
+        text = chain([head.removeprefix(_BYTE_ORDER_MARK)], chunks)
+        yield from _with_unix_lines(text, head)
+
+
+def _by_magic(choices: Mapping[bytes, T], head: bytes) -> T | None:
+    """Return the choice whose key a file begins with, or None."""
+    for magic, choice in choices.items():
+        if head.startswith(magic):
+            return choice
+    return None
+
+
+def _chunks(file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the rest of a file in chunks."""
+    while chunk := file.read(CHUNK_BYTES):
+        yield chunk
 
 
 def _check_text(path: Path, head: bytes) -> None:
@@ -191,10 +207,14 @@ def _program(name: str) -> str:
     is_debians_wrapper = on_path is not None and Path(on_path).resolve().name == "pg_wrapper"
     if on_path and not is_debians_wrapper:
         return on_path
-    installed = [each for each in Path("/usr/lib/postgresql").glob(f"*/bin/{name}") if each.parts[-3].isdigit()]
-    if not installed:
+    by_version = {}
+    for path in Path("/usr/lib/postgresql").glob(f"*/bin/{name}"):
+        version = path.parts[-3]
+        if version.isdigit():
+            by_version[int(version)] = path
+    if not by_version:
         raise RingsteadError(f"this needs {name}; {_INSTALL}")
-    return str(max(installed, key=lambda each: int(each.parts[-3])))
+    return str(by_version[max(by_version)])
 
 
 def _output(
@@ -214,7 +234,7 @@ def _output(
         if given is not None:
             threading.Thread(target=_feed, args=(process.stdin, given, read_errors), daemon=True).start()
         try:
-            yield from iter(partial(process.stdout.read, CHUNK_BYTES), b"")
+            yield from _chunks(process.stdout)
             process.wait()
         finally:
             process.kill()

@@ -53,7 +53,7 @@ def is_settled(details: DatabaseDetailsJson) -> bool:
 
 
 def follow(session: Session, details: DatabaseDetailsJson) -> DatabaseDetailsJson:
-    """With `--wait`, wait until an instance's change has ended, and return it anew. Otherwise return it as it is.
+    """Return an instance as it is after its change, if the command has `--wait`. Otherwise return `details` at once.
 
     Raises RingsteadError if the change has failed or is stuck.
     """

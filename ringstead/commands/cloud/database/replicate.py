@@ -54,6 +54,7 @@ def replicate(
         raise UsageError("--to takes only a remote's name; each database gets a bucket of its own there")
 
     async def run(sites: Sites) -> int:
+        """Set or end the project's remote, print the state of its replication, and return the exit code."""
         from proxy.identity.user_store import UserStore
         from proxy.store.data_format import has_format_4
         from ringstead.services.controller.repositories import replication
@@ -87,6 +88,7 @@ async def _statuses(sites: Sites, project: str, *, changes: bool, wait: bool) ->
     from ringstead.services.controller.repositories import replication
 
     async def replicate_now() -> None:
+        """Set up the links and tell the other site what is restorable, if the command changes something."""
         if changes:
             problems = await replication.replicate(sites, [project])
             if problems:

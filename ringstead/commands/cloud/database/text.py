@@ -182,7 +182,8 @@ def _backup_pairs(details: DatabaseDetailsJson) -> Pairs:
     """Return the labels and values of an instance's restorable range, backups and test restores."""
     record = details["record"]
     bases = f"every {compact_duration(record['backup_every_hours'] * 3600)}"
-    ended_s = max((each.get("ended_s", 0) for each in record["report"].get("base_backups", [])), default=0)
+    backups = record["report"].get("base_backups", [])
+    ended_s = max((each.get("ended_s", 0) for each in backups), default=0)
     if ended_s:
         bases += f"; the last at {when_text(ended_s)}"
     tests = f"every {count_text(record['test_every_days'], 'day')}" if record["test_every_days"] else "only on request"
@@ -216,6 +217,7 @@ def _disk_text(record: DatabaseRecordJson) -> str:
 
 
 def settings_text(settings: Mapping[str, str]) -> str:
+    """Write settings as `name=value`, sorted and separated by commas."""
     return ", ".join(f"{name}={value}" for name, value in sorted(settings.items()))
 
 

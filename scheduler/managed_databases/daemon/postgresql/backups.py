@@ -45,6 +45,7 @@ def is_full_due(backups: Sequence[Backup], now_s: float) -> bool:
 
 
 def _archiver_failure_count(connection: Connection) -> int:
+    """Return how often PostgreSQL's archiver has failed so far."""
     (count,) = connection.column("SELECT failed_count FROM pg_stat_get_archiver()")
     return int(count)
 
@@ -107,7 +108,8 @@ class Backups:
         """Take a base backup if there is none, the repository needs a full one, or the last is older than `every_s`."""
         with self._backing_up:
             self._open_repository()
-            if not self.known or self._needs_full or time.time() - self.known[-1].ended_s >= every_s:
+            must_be_full = self._needs_full or not self.known
+            if must_be_full or time.time() - self.known[-1].ended_s >= every_s:
                 if self._is_unarchived(self._failed_backup_segment):
                     raise GuestError("the last backup has failed, and the next waits until its log is archived")
                 self.back_up(is_full=is_full_due(self.known, time.time()))
@@ -221,7 +223,8 @@ class Backups:
             with suppress(GuestError, ValueError):
                 self._verified_moment_s = float(self.repository.run("repo-get", MOMENT_OBJECT))
         if self._verified_moment_s:
-            self.holes.open(min(self._verified_moment_s, time.time()), reason)  # the clock may have been years ahead
+            first_s = min(self._verified_moment_s, time.time())  # the clock may have been years ahead
+            self.holes.open(first_s, reason)
 
     def _has_stepped_back(self) -> bool:
         """Tell whether the clock has stepped back: a step was noted, or a backup seems to have ended in the future."""

@@ -71,7 +71,8 @@ class Contents:
         """Handle a call about users, databases or the superuser's password. Only the listings return something."""
         with connect(self._machine) as connection:
             if isinstance(call, ListUsers):
-                return tuple(DatabaseUser(name, tuple(granted)) for name, granted in users_of(connection).items())
+                users = users_of(connection)
+                return tuple(DatabaseUser(name, tuple(granted)) for name, granted in users.items())
             if isinstance(call, ListDatabases):
                 return databases_of(connection)
             with self._changing:
@@ -162,7 +163,8 @@ class Contents:
             sharing.install_trigger(inside)
             if not sharing.share(inside, self._share_until_s):
                 self._unshared_folder.mkdir(exist_ok=True)
-                replace_file(self._unshared_folder / f"{os.urandom(8).hex()}.name", database.encode())
+                reminder = self._unshared_folder / f"{os.urandom(8).hex()}.name"
+                replace_file(reminder, database.encode())
 
     def _revoke(self, connection: Connection, user: str, database: str) -> None:
         """Shut a user out of a database. Its objects go to the other users, unless they are in use."""

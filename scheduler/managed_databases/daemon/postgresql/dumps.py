@@ -67,7 +67,8 @@ def export_for_user(repository: Repository, call: StartExport, report: Callable[
 
 def load(repository: Repository, name: str, report: Report = lambda text: None) -> str:
     """Load an export into the running cluster, which is new. Returns what was compared, in words."""
-    return copy_cluster(repository.machine, Script(_pieces(repository, name)), report)
+    script = Script(_pieces(repository, name))
+    return copy_cluster(repository.machine, script, report)
 
 
 def arriving_pieces(repository: Repository, name: str, check_running: Callable[[], None]) -> Iterator[bytes]:

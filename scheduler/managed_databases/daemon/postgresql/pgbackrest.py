@@ -78,6 +78,7 @@ class Repository:
 
     @property
     def _file(self) -> Path:
+        """The path of pgBackRest's configuration file for this repository."""
         return self.machine.runtime / f"{self.role}.conf"
 
     def configure(self, store: Store, bucket: str, path: str) -> None:
@@ -103,7 +104,8 @@ class Repository:
             "pg1-port": machine.port,
             "pg1-user": "postgres",
         }
-        if any(re.search(r"\s", str(value)) for value in (store.address, *options.values())):
+        values = [store.address, *map(str, options.values())]
+        if any(re.search(r"\s", value) for value in values):
             raise GuestError("the store's address, key or path has white space", "invalid")
         if machine.hosts:
             hosts = f"127.0.0.1 localhost\n{store.address} {STORE_NAME}\n"
@@ -133,7 +135,8 @@ class Repository:
     def has_log_until(self, segment: str) -> bool:
         """Tell whether the archive has every segment from the newest backup's start to this one."""
         stanza = self._info()
-        first = max((_segment_number(each["archive"]["start"]) for each in stanza["backup"]), default=0)
+        starts = [_segment_number(each["archive"]["start"]) for each in stanza["backup"]]
+        first = max(starts, default=0)
         last = _segment_number(segment)
         found: set[int] = set()
         # Each folder has 256 segments. Those before the newest backup are not listed, because they can be many.

@@ -78,8 +78,9 @@ def access_file(allowed: Sequence[str]) -> str:
     The local socket needs no password: only the engine's own account can reach it. A role without a password can't log in
     from elsewhere. Raises GuestError for a malformed network.
     """
+    without_scopes = [each.partition("%")[0] for each in allowed]
     try:
-        networks = [ipaddress.ip_network(each.partition("%")[0], strict=False) for each in allowed]
+        networks = [ipaddress.ip_network(each, strict=False) for each in without_scopes]
     except ValueError as error:
         raise GuestError(str(error), "invalid") from None
     remote = "".join(f"hostssl all all {each} scram-sha-256\n" for each in networks)
@@ -198,6 +199,7 @@ class Server:
         )
 
     def _signal(self, number: int) -> None:
+        """Send a signal to PostgreSQL's main process, if one was started."""
         if self._process:
             self._process.send_signal(number)
 

@@ -36,7 +36,7 @@ class Transfers:
 
     def start_import(self, call: StartImport) -> None:
         """Start the job of an import, unless it is running or done."""
-        self._jobs.start(call.id, lambda: self._run(call.id, lambda: self._import(call)))
+        self._start(call.id, lambda: self._import(call))
 
     def start_export(self, call: StartExport) -> None:
         """Start the job of an export, unless it is running or done. Raises GuestError if its database does not exist."""
@@ -45,7 +45,7 @@ class Transfers:
                 names = [each.name for each in contents.databases_of(connection)]
             if call.database not in names:
                 raise GuestError(f"there is no database {call.database!r}", "missing")
-        self._jobs.start(call.id, lambda: self._run(call.id, lambda: self._export(call)))
+        self._start(call.id, lambda: self._export(call))
 
     def cancel(self, job_id: str) -> None:
         """Make an import or export fail at its next step. The running statement of an import is interrupted."""
@@ -68,13 +68,17 @@ class Transfers:
             imports.clean_up(self._machine)
             dumps.export(self._repository, name)
 
-    def _run(self, job_id: str, work: Callable[[], Job]) -> Job:
-        """Do a transfer's work, and return its result. If it fails after it was cancelled, the error says that instead."""
-        try:
-            return work()
-        except GuestError:
-            self._check_wanted(job_id)
-            raise
+    def _start(self, job_id: str, work: Callable[[], Job]) -> None:
+        """Start a transfer's work as a job. If it fails after it was cancelled, its error says that instead."""
+
+        def run() -> Job:
+            try:
+                return work()
+            except GuestError:
+                self._check_wanted(job_id)
+                raise
+
+        self._jobs.start(job_id, run)
 
     def _check_wanted(self, job_id: str) -> None:
         """Raise GuestError if this transfer was cancelled."""
@@ -106,6 +110,7 @@ class Transfers:
         """Load the pieces of an import as they arrive, and show the job's progress."""
 
         def check_running() -> None:
+            """Raise GuestError if this import was cancelled or has ended, so that the wait for a piece stops."""
             self._check_wanted(call.id)
             if self._import_id != call.id:
                 raise GuestError("the import has ended")

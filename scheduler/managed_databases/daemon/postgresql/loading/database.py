@@ -134,7 +134,8 @@ def _changed_relation(statement: Statement) -> str:
 def _needs_superuser(statement: Statement) -> bool:
     """Tell whether a statement creates a function that only a superuser can make, or that an event trigger will run."""
     if statement.begins("CREATE AGGREGATE"):
-        return any(_token_after(statement, word, "=") in ("internal", '"internal"') for word in ("STYPE", "MSTYPE"))
+        state_types = [_token_after(statement, word, "=") for word in ("STYPE", "MSTYPE")]
+        return any(each in ("internal", '"internal"') for each in state_types)
     if not statement.begins("CREATE (OR REPLACE )?(FUNCTION|PROCEDURE)"):
         return False
     if statement.begins(r"CREATE FUNCTION \S+ \( \) RETURNS") and "event_trigger" in statement.tokens[6]:
@@ -191,6 +192,7 @@ class _Postponed:
         pickle.dump((statement.text, statement.subject), self._file)
 
     def __iter__(self) -> Iterator[Statement]:
+        """Yield the statements in the order in which they were added."""
         self._file.seek(0)
         with suppress(EOFError):
             while True:
@@ -207,9 +209,9 @@ def open_loader(machine: Machine, plan: Plan, script: Script) -> Iterator[Loader
             f"ALTER ROLE {LOADER} SET log_statement = none; ALTER ROLE {LOADER} SET log_min_duration_statement = -1"
         )
         ordinary = stack.enter_context(connect(machine, plan.name, timeout_s=None, user=LOADER))
-        owners = _Postponed(stack.enter_context(tempfile.TemporaryFile(dir=machine.home)))
-        rights = _Postponed(stack.enter_context(tempfile.TemporaryFile(dir=machine.home)))
-        yield Loader(plan, script, admin, ordinary, owners, rights)
+        owners_file = stack.enter_context(tempfile.TemporaryFile(dir=machine.home))
+        rights_file = stack.enter_context(tempfile.TemporaryFile(dir=machine.home))
+        yield Loader(plan, script, admin, ordinary, _Postponed(owners_file), _Postponed(rights_file))
 
 
 class Loader:
@@ -288,7 +290,8 @@ class Loader:
             with self._errors_about(statement):
                 self._apply_right(statement)
         forced_tables = self._force_row_security()
-        return Loaded(len(self._expected_rows), sum(self._expected_rows.values()), forced_tables)
+        rows = self._expected_rows
+        return Loaded(table_count=len(rows), row_count=rows.total(), forced_tables=forced_tables)
 
     @contextmanager
     def _errors_about(self, statement: Statement) -> Iterator[None]:

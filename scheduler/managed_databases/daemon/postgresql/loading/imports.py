@@ -241,7 +241,8 @@ class _Import:
         Raises GuestError if a database with its final name exists and is not empty.
         """
         name = self._name_for(source)
-        existing = next((each for each in contents.databases_of(self._admin) if each.name == name), None)
+        present = {each.name: each for each in contents.databases_of(self._admin)}
+        existing = present.get(name)
         if existing and not _is_empty(self._machine, name):
             raise GuestError(
                 f"the database {name} is not empty; delete it first, or choose another name with --database", "exists"
@@ -323,7 +324,8 @@ class _Import:
 
     def _share(self, made: _Database) -> None:
         """Give all rights to the dump's owner, and to the users of the empty database that this one replaces."""
-        kept_users = [name for name, granted in contents.users_of(self._admin).items() if made.name in granted]
+        users = contents.users_of(self._admin)
+        kept_users = [name for name, granted in users.items() if made.name in granted]
         newcomers = [name for name in kept_users if name not in made.users and name not in self._roles.superusers]
         with connect(self._machine, made.hidden_name, timeout_s=None) as inside:
             for user in (*made.users, *newcomers):

@@ -73,12 +73,15 @@ class Statement:
 
     @cached_property
     def tokens(self) -> list[str]:
-        """Its tokens as written. A qualified name is one."""
+        """The statement's tokens as written. A qualified name is one."""
         return [match[0] for match in self._matches]
 
     @cached_property
     def words(self) -> list[str]:
-        """Its tokens with bare words in upper case, `name` for a quoted or qualified name, and `text` for a string."""
+        """The statement's tokens, with bare words in upper case, `name` for other names, and `text` for a string.
+
+        The other names are those that are quoted or qualified.
+        """
         return [_word(match) for match in self._matches]
 
     @cached_property
