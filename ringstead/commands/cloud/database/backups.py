@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import time
 import uuid
-from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -15,7 +14,7 @@ from ringstead.commands.cloud.database.following import waiting
 from ringstead.commands.cloud.database.options import change_command, instance_argument
 from ringstead.commands.cloud.database.text import command_text, is_testing, last_test_text
 from ringstead.commands.cloud.options import project_option
-from ringstead.commands.cloud.printing import note_if_empty, print_items
+from ringstead.commands.cloud.printing import ColumnsOf, note_if_empty, print_items
 from ringstead.commands.cloud.resources import delete_command
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.cloud.when import when_text
@@ -34,7 +33,7 @@ if TYPE_CHECKING:
         instance: str
 
 
-_COLUMNS: Final[Mapping[str, Callable[[NamedBackupJson], object]]] = {
+_COLUMNS: Final[ColumnsOf[NamedBackupJson]] = {
     "NAME": lambda each: each["name"],
     "PROJECT": lambda each: each["project"],
     "INSTANCE": lambda each: each["instance"],

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -15,7 +14,7 @@ from ringstead.commands.cloud.database.options import (
     yes_option,
 )
 from ringstead.commands.cloud.database.text import print_pairs
-from ringstead.commands.cloud.printing import show_list
+from ringstead.commands.cloud.printing import ColumnsOf, show_list
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.groups import Group
 from ringstead.commands.output import safe_text
@@ -26,11 +25,11 @@ from scheduler.requests.base import InProject
 if TYPE_CHECKING:
     from scheduler.answers.as_json.databases import DatabaseUserJson, LogicalDatabaseJson
 
-_USER_COLUMNS: Final[Mapping[str, Callable[[DatabaseUserJson], object]]] = {
+_USER_COLUMNS: Final[ColumnsOf[DatabaseUserJson]] = {
     "NAME": lambda each: safe_text(each["name"]),
     "DATABASES": lambda each: safe_text(", ".join(each["databases"])),
 }
-_DATABASE_COLUMNS: Final[Mapping[str, Callable[[LogicalDatabaseJson], object]]] = {
+_DATABASE_COLUMNS: Final[ColumnsOf[LogicalDatabaseJson]] = {
     "NAME": lambda each: safe_text(each["name"]),
     "ENCODING": lambda each: each["encoding"],
     "COLLATION": lambda each: each["collation"],

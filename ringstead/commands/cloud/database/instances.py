@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +18,7 @@ from ringstead.commands.cloud.database.text import (
     state_text,
 )
 from ringstead.commands.cloud.options import project_option
-from ringstead.commands.cloud.printing import note_if_empty, print_items, short
+from ringstead.commands.cloud.printing import ColumnsOf, note_if_empty, print_items, short
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.groups import Group
 from ringstead.commands.output import print_note, safe_text
@@ -40,7 +39,7 @@ _SECTIONS: Final = {
     "Backups": "restore backup test replicate recover purge",
     "For the operator": "image",
 }
-_COLUMNS: Final[Mapping[str, Callable[[DatabaseDetailsJson], object]]] = {
+_COLUMNS: Final[ColumnsOf[DatabaseDetailsJson]] = {
     "NAME": lambda each: each["record"]["name"],
     "PROJECT": lambda each: each["record"]["project"],
     "STATE": state_text,
@@ -50,7 +49,7 @@ _COLUMNS: Final[Mapping[str, Callable[[DatabaseDetailsJson], object]]] = {
     "ADDRESS": lambda each: ", ".join(filter(None, (each["address"], each["public_address"]))),
     "SURVIVES HOST": lambda each: ANSWERS[each["survives_host"]],
 }
-_DELETED_COLUMNS: Final[Mapping[str, Callable[[RepositoryRecordJson], object]]] = {
+_DELETED_COLUMNS: Final[ColumnsOf[RepositoryRecordJson]] = {
     "ID": lambda each: short(each["id"]),
     "NAME": lambda each: each["name"],
     "PROJECT": lambda each: each["project"],

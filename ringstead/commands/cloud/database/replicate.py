@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +11,7 @@ import click
 
 from ringstead.commands.cloud.database.text import range_text
 from ringstead.commands.cloud.options import cloud_command, owner_option, project_option
-from ringstead.commands.cloud.printing import print_items
+from ringstead.commands.cloud.printing import ColumnsOf, print_items
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
 from ringstead.commands.cluster.bucket_replicate import POLL_S, print_statuses
 from ringstead.commands.cluster.remotes import with_sites
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
     from proxy.sites.status import LinkStatus
     from scheduler.answers.as_json.databases import FoundRepositoryJson
 
-_FOUND_COLUMNS: Final[Mapping[str, Callable[[FoundRepositoryJson], object]]] = {
+_FOUND_COLUMNS: Final[ColumnsOf[FoundRepositoryJson]] = {
     "NAME": lambda each: safe_text(each["repository"]["name"]),
     "PROJECT": lambda each: each["repository"]["project"],
     "BUCKET": lambda each: "replica" if each["repository"]["is_replica"] else "own",

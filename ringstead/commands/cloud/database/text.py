@@ -18,7 +18,7 @@ import click
 from ringstead.commands.cloud.options import DEFAULT_PROJECT
 from ringstead.commands.cloud.resources import Pairs
 from ringstead.commands.cloud.when import moment_text, when_text
-from ringstead.commands.output import count_text, print_note, safe_text, wrap_after_label, zone_text
+from ringstead.commands.output import count_text, safe_text, wrap_after_label, zone_text
 from ringstead.settings.sizes import short_size_text, size_text
 from ringstead_common.duration_text import compact_duration
 from scheduler.pools.safety.words import ANSWERS
@@ -42,9 +42,6 @@ def print_pairs(pairs: Pairs) -> None:
     indent = max((len(label) + 2 for label, _ in shown), default=0)
     for label, value in shown:
         click.echo(label.ljust(indent) + wrap_after_label(value, indent))
-
-
-note = print_note
 
 
 def command_text(verb: str, instance: NameInProjectJson, options: str = "") -> str:
