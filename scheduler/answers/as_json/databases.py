@@ -1,7 +1,7 @@
 """The JSON of the answers about managed databases, as far as commands read it.
 
-Each type is named after the dataclass that documents its fields. A type with `total=False` is stored as `JsonFields`,
-which leaves out keys that have their default. `NotRequired` marks a key that a controller of release 0.4 does not send.
+Each type is named after the dataclass that documents its fields. A key is `NotRequired` if a controller of release 0.4
+does not send it, or if its value is stored as `JsonFields`, which leaves out keys that have their default.
 """
 
 from __future__ import annotations
@@ -16,38 +16,38 @@ class NameInProjectJson(TypedDict):
     project: str
 
 
-class DatabaseSourceJson(TypedDict, total=False):
-    repository_id: str
-    name: str
-    moment_s: float
-    is_copy: bool
+class DatabaseSourceJson(TypedDict):
+    repository_id: NotRequired[str]
+    name: NotRequired[str]
+    moment_s: NotRequired[float]
+    is_copy: NotRequired[bool]
 
 
-class BaseBackupJson(TypedDict, total=False):
-    ended_s: float
+class BaseBackupJson(TypedDict):
+    ended_s: NotRequired[float]
 
 
-class RangeHoleJson(TypedDict, total=False):
-    first_s: float
-    last_s: float
-    reason: str
+class RangeHoleJson(TypedDict):
+    first_s: NotRequired[float]
+    last_s: NotRequired[float]
+    reason: NotRequired[str]
 
 
-class DatabaseReportJson(TypedDict, total=False):
-    version: str
-    needs_restart: bool
-    has_root: bool
-    capacity_bytes: int
-    used_bytes: int
-    data_bytes: int
-    connection_count: int
-    base_backups: list[BaseBackupJson]
+class DatabaseReportJson(TypedDict):
+    version: NotRequired[str]
+    needs_restart: NotRequired[bool]
+    has_root: NotRequired[bool]
+    capacity_bytes: NotRequired[int]
+    used_bytes: NotRequired[int]
+    data_bytes: NotRequired[int]
+    connection_count: NotRequired[int]
+    base_backups: NotRequired[list[BaseBackupJson]]
 
 
-class RestoreTestJson(TypedDict, total=False):
-    at_s: float
-    passed: bool
-    text: str
+class RestoreTestJson(TypedDict):
+    at_s: NotRequired[float]
+    passed: NotRequired[bool]
+    text: NotRequired[str]
 
 
 class DatabaseRecordJson(NameInProjectJson):
@@ -78,14 +78,14 @@ class DatabaseRecordJson(NameInProjectJson):
     applied_generation: int
 
 
-class RepositoryDescriptionJson(TypedDict, total=False):
-    engine: str
-    version: str
-    flavor: str
-    size_bytes: int
-    retention_days: int
-    deleted_s: float
-    holes: list[RangeHoleJson]
+class RepositoryDescriptionJson(TypedDict):
+    engine: NotRequired[str]
+    version: NotRequired[str]
+    flavor: NotRequired[str]
+    size_bytes: NotRequired[int]
+    retention_days: NotRequired[int]
+    deleted_s: NotRequired[float]
+    holes: NotRequired[list[RangeHoleJson]]
 
 
 class RepositoryRecordJson(NameInProjectJson):
