@@ -53,7 +53,7 @@ def _explained() -> Iterator[None]:
     except UsageError as error:
         raise RequestError(str(error)) from error
     except (StoreError, RingsteadError) as error:
-        raise SiteUnavailable(f"the cluster cannot answer now: {error or type(error).__name__}") from error
+        raise SiteUnavailable(f"the cluster cannot answer now: {str(error) or type(error).__name__}") from error
 
 
 class ClusterSite:
