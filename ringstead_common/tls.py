@@ -4,19 +4,24 @@
 | --- | --- | --- |
 | somebody else's server | `client_context`, `strict_client_context` | chain and name |
 | a node of the cluster | `node_client_context` | chain, by the cluster's CA alone, and address; TLS 1.3 |
+| a node, for the installer | `installer_context` | chain, by the cluster's CA alone, but no name and no dates |
 | a server whose certificate is known | `pinned_context` | that certificate, but no name |
 | a server that the caller checks itself | `unchecked_context` | nothing |
 | a client | `server_context`, `node_server_context`, `https_server_context` | nothing: clients log in inside TLS |
 
 Each call returns a new context. What a function does not mention, such as the ciphers, is Python's default.
 
-The installer of physical machines makes its own context, because its image has none of our other packages.
+The installer of physical machines has a copy of this file, so it may import only the standard library.
 """
 
 from __future__ import annotations
 
 import ssl
 from pathlib import Path
+from typing import Final
+
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not name."""
 
 
 def client_context(*, ca_file: str | Path | None = None, ca_pem: str | None = None) -> ssl.SSLContext:
@@ -39,6 +44,18 @@ def node_client_context(ca_file: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.load_verify_locations(ca_file)
+    return context
+
+
+def installer_context(ca_der: bytes) -> ssl.SSLContext:
+    """Return a context that trusts whatever the cluster's CA has signed. Raises ssl.SSLError if that is no certificate.
+
+    Names are not checked, because all nodes are equal. Dates are not, because a new machine's clock may be wrong by years.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_flags |= _NO_CHECK_TIME
+    context.load_verify_locations(cadata=ca_der)
     return context
 
 

@@ -8,7 +8,11 @@ from typing import Final
 
 FILES: Final = Path(__file__).with_name("files")
 _SOURCE_ROOT: Final = Path(__file__).parents[3]
-_IMPORTED: Final = ("scheduler/formats/installer_protocol.py", "ringstead_common/control_characters.py")
+_IMPORTED: Final = (
+    "scheduler/formats/installer_protocol.py",
+    "ringstead_common/control_characters.py",
+    "ringstead_common/tls.py",
+)
 """What the installer imports from outside its folder. These need only the standard library."""
 
 

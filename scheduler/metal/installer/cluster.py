@@ -16,12 +16,11 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Final
 
+from ringstead_common.tls import installer_context
 from scheduler.formats import installer_protocol as protocol
 from scheduler.formats.installer_protocol import Call, Download, Reply
 from scheduler.metal.installer.work import InstallError, Progress, log
 
-_NO_CHECK_TIME: Final = 0x200000
-"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not name."""
 _CONNECT_S: Final = 10.0
 _ANSWER_S: Final = 45.0
 _REPLY_BYTES_MAX: Final = 128 << 20
@@ -54,11 +53,8 @@ class Cluster:
             host, _, port = server.rpartition(":")
             self._addresses.append((host.strip("[]"), int(port)))
         self._preferred = 0
-        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._context.check_hostname = False
-        self._context.verify_flags |= _NO_CHECK_TIME
         try:
-            self._context.load_verify_locations(cadata=base64.b64decode(ca))
+            self._context = installer_context(base64.b64decode(ca))
         except ssl.SSLError:
             raise ValueError("the CA is no certificate") from None
 
