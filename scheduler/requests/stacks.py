@@ -29,12 +29,15 @@ CONSENT_TAG: Final = "destroy-data:"
 
 
 def has_consent(path: str, consent: Iterable[str]) -> bool:
-    """Consent for a nested stack covers all that is in it."""
+    """Tell whether `consent` covers the resource at `path`. Consent for a nested stack covers all that is in it."""
     return any(f"{path}/".startswith(f"{each}/") for each in consent)
 
 
 class CreateStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.create"):
-    """`timeout_s` 0 is an hour. `api_url` begins the signal URLs: `https://HOST:PORT/orchestration`."""
+    """Begin to create a stack.
+
+    `timeout_s` 0 is an hour. `api_url` begins the signal URLs: `https://HOST:PORT/orchestration`.
+    """
 
     source: StackSource = field(repr=False)
     tags: tuple[str, ...] = ()
@@ -45,7 +48,7 @@ class CreateStack(InProject["StackSummary", AnswerJson["StackJson"]], action="st
 
 
 class UpdateStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.update"):
-    """Replaces a creation or update that is in progress. None keeps a setting.
+    """Begin to update a stack, in place of a creation or update that is in progress. None keeps a setting.
 
     patch          lay `source` over the stack's present one, without the parameters in `clear_parameters`
     converge       read each resource first, and undo changes that were made outside the stack
@@ -79,7 +82,10 @@ class CancelStack(InProject["StackSummary", AnswerJson["StackJson"]], action="st
 
 
 class CheckStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.check"):
-    """Resources that were changed outside the stack become `CHECK_FAILED`. The next update repairs them."""
+    """Compare a stack with the cloud.
+
+    Resources that were changed outside it become `CHECK_FAILED`; the next update repairs them.
+    """
 
 
 class SuspendStack(InProject["StackSummary", AnswerJson["StackJson"]], action="stack.suspend"):
@@ -105,14 +111,17 @@ class ListScalingStacks(Request["tuple[ScalingStack, ...]"], action="stack.scali
 
 
 class FindStack(Request["StackSummary", AnswerJson["StackJson"]], action="stack.state-show"):
-    """The cheap way to poll a stack: it loads no template."""
+    """Show a stack's summary. This is the cheap way to poll a stack: it loads no template."""
 
     name: str
     project: str = ""
 
 
 class ShowStack(Request["StackDetails", AnswerJson["StackDetailsJson"]], action="stack.show"):
-    """Without `resolve_outputs`, outputs have only their keys and descriptions. With `output`, all others do."""
+    """Show a stack with its parameters and outputs.
+
+    Without `resolve_outputs`, outputs have only their keys and descriptions. With `output`, all others do.
+    """
 
     name: str
     project: str = ""
@@ -121,7 +130,7 @@ class ShowStack(Request["StackDetails", AnswerJson["StackDetailsJson"]], action=
 
 
 class ShowStackDocuments(Request["StackDocuments"], action="stack.template-show"):
-    """The stack's template, environment and files."""
+    """Show the stack's template, environment and files."""
 
     name: str
     project: str = ""
@@ -130,7 +139,7 @@ class ShowStackDocuments(Request["StackDocuments"], action="stack.template-show"
 class ListStackResources(
     Request["tuple[StackResource, ...]", AnswerJson["list[StackResourceJson]"]], action="stack.resource-list"
 ):
-    """`with_attributes` reads each resource from the cloud."""
+    """List a stack's resources. `with_attributes` reads each one from the cloud."""
 
     name: str
     project: str = ""
@@ -139,7 +148,10 @@ class ListStackResources(
 
 
 class ShowStackResource(Request["StackResource"], action="stack.resource-show"):
-    """A resource, by its name or path, with its metadata and present attributes. `with_attributes` names further ones."""
+    """Show a resource, by its name or path, with its metadata and present attributes.
+
+    `with_attributes` names further ones.
+    """
 
     name: str
     project: str = ""
@@ -150,7 +162,7 @@ class ShowStackResource(Request["StackResource"], action="stack.resource-show"):
 class ListStackEvents(
     Request["tuple[StackEventRecord, ...]", AnswerJson["list[StackEventJson]"]], action="stack.event-list"
 ):
-    """The events that follow the one whose id is `marker`, in the chosen order. `limit` 0 gives all."""
+    """List the events that follow the one whose id is `marker`, in the chosen order. `limit` 0 gives all."""
 
     name: str
     project: str = ""
@@ -162,7 +174,10 @@ class ListStackEvents(
 
 
 class MarkStackResource(InProject[None], action="stack.mark"):
-    """The next update replaces an unhealthy resource. `resource_name` may be a path or a physical id."""
+    """Mark a resource as unhealthy or healthy.
+
+    The next update replaces an unhealthy one. It may be named by path or physical id.
+    """
 
     resource_name: str
     is_unhealthy: bool = True
@@ -170,7 +185,7 @@ class MarkStackResource(InProject[None], action="stack.mark"):
 
 
 class SignalStackResource(InProject[None], action="stack.signal"):
-    """The body `{"unset_hook": "pre-create"}` clears a hook. Any other goes to the resource's type."""
+    """Signal a resource. The body `{"unset_hook": "pre-create"}` clears a hook. Any other goes to the resource's type."""
 
     resource_name: str
     body: Mapping[str, Any] = field(default_factory=dict, repr=False)
