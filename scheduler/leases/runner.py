@@ -15,19 +15,31 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 import trio
 
-from scheduler.tasks.periodic import PeriodicJobs
-
 W = TypeVar("W")
+
+
+class Jobs(Protocol):
+    """The part of a controller's `PeriodicJobs` that a runner needs."""
+
+    async def repeat(
+        self,
+        name: str,
+        run_once: Callable[[], Awaitable[None]],
+        every_s: float,
+        *,
+        wake: Callable[[], Awaitable[object]],
+    ) -> None:
+        """Call `run_once` until cancelled, with pauses of `every_s`. `wake` ends a pause by returning."""
 
 
 class Runner(Generic[W]):
     """The poll and the tasks of one engine in one controller. `W` is what the engine remembers of a worker."""
 
-    def __init__(self, jobs: PeriodicJobs) -> None:
+    def __init__(self, jobs: Jobs) -> None:
         self.workers: dict[str, W] = {}
         """The running workers, by the id of their item."""
         self._jobs = jobs
