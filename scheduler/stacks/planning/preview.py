@@ -5,7 +5,8 @@ Each change is checked alone as the plan reaches it. Quotas, room and networks a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
@@ -14,11 +15,11 @@ from scheduler.errors import ErrorKind, SchedulerError, ServiceError
 from scheduler.networks.trial.present import PLANNED
 from scheduler.requests.base import Request
 from scheduler.requests.networks import CheckWiring
+from scheduler.requests.servers import CheckRoom
 from scheduler.stacks.hot.errors import Path, TemplateError
 from scheduler.stacks.hot.names import CONSTRAINT_OF, names_in, with_values
 from scheduler.stacks.hot.schema import UNKNOWN, BadProperty, Schema, Unknown, Values
 from scheduler.stacks.hot.scope import Scope
-from scheduler.stacks.planning.room import shortages
 from scheduler.stacks.planning.wiring import PlannedWiring
 from scheduler.stacks.redaction import without_secrets
 from scheduler.stacks.resource_type import Cloud, Demand, Resource, ResourceType
@@ -237,7 +238,7 @@ class CloudPreview:
     async def _check_together(self, left_out: Collection[str]) -> list[str]:
         """Return the problems with quotas, room and networks that all changes have together, except those `left_out`."""
         demands = {path: each for path, each in self.demands.items() if path not in left_out}
-        found = [f"{path}: {text}" for path, text in await shortages(self._cloud, demands)]
+        found = [f"{path}: {text}" for path, text in await _shortages(self._cloud, demands)]
         wiring = self.wiring.without(left_out)
         findings = await self._cloud.ask(CheckWiring(self.project, wiring)) if wiring.draft_count else ()
         texts: dict[str, None] = {}
@@ -269,3 +270,26 @@ def _key(request: Request[Any]) -> object:
     except TypeError:
         return type(request), repr(vars(request))
     return request
+
+
+async def _shortages(cloud: Cloud, demands: Mapping[str, Demand]) -> list[tuple[str, str]]:
+    """Ask the cloud whether all demands fit together. `demands` is by the paths of resources.
+
+    Returns a resource's path and a sentence for each quota or other cause that stands in the way.
+    """
+    needs = []
+    need_paths = []
+    counts: Counter[str] = Counter()
+    first_paths: dict[str, str] = {}
+    for path, demand in demands.items():
+        for need in demand.needs:
+            needs.append(need)
+            need_paths.append(path)
+        for quota, count in demand.counts.items():
+            if count > 0:
+                counts[quota] += count
+                first_paths.setdefault(quota, path)
+    if not needs and not counts:
+        return []
+    found = await cloud.ask(CheckRoom(cloud.project, tuple(needs), dict(counts)))
+    return [(first_paths[each.quota] if each.quota else need_paths[each.index], each.text) for each in found]
