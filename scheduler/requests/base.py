@@ -45,7 +45,7 @@ A = TypeVar("A", covariant=True)
 if TYPE_CHECKING:
     import typing_extensions
 
-    J = typing_extensions.TypeVar("J", covariant=True, default=Any)
+    J = typing_extensions.TypeVar("J", covariant=True, default=object)
     """The same answer as the JSON that commands get: a `TypedDict` of `scheduler.answers.as_json`."""
 else:
     J = TypeVar("J", covariant=True)  # a default needs Python 3.13
@@ -88,7 +88,8 @@ class _Context(Protocol):
 class Request(Generic[A, J]):
     """Anything that the cloud can be asked for. A subclass with the keyword `action` is a frozen dataclass.
 
-    `A` is the type of its answer. `J`, the type of that answer's JSON, is given only if a command reads it.
+    `A` is the type of its answer. `J`, the type of that answer's JSON, is given only if a command reads it. Without it
+    the JSON is an `object`, which mypy lets a command print but not index.
     """
 
     action: ClassVar[str]

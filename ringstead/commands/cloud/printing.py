@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 PROJECTS_NAMED_MAX: Final = 5
-Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
+
 ColumnsOf = Mapping[str, Callable[[T], object]]
 """The columns of a table: by header, the function that makes an item's cell."""
 
@@ -30,8 +30,8 @@ def say(answer: object, text: str, *, as_json: bool) -> None:
 
 
 def show_list(
-    things: Sequence[Any],
-    columns: Mapping[str, str | Callable[[Any], object]],
+    things: Sequence[T],
+    columns: ColumnsOf[T],
     *,
     right: Sequence[str] = (),
     as_json: bool,
@@ -44,12 +44,8 @@ def show_list(
     if as_json:
         click.echo(json.dumps(things))
         return
-    print_table(list(columns), rows_of(things, columns), right=right)
+    print_items(things, columns, right=right)
     note_if_empty(things, everywhere)
-
-
-def rows_of(things: Sequence[dict[str, Any]], columns: Mapping[str, Any]) -> list[list[object]]:
-    return [[each[cell] if isinstance(cell, str) else cell(each) for cell in columns.values()] for each in things]
 
 
 def print_items(
@@ -110,11 +106,6 @@ def state_text(thing: ServerJson | VolumeJson) -> str:
         return thing["state"]
     held = ", held" if task.get("held") else ""
     return f"{thing['state']} ({action_text(task)}{held})"
-
-
-def table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> None:
-    """Print a table; columns named in `right` are numbers."""
-    print_table(columns, rows, left=[column for column in columns if column not in right])
 
 
 def show_pairs(pairs: Sequence[tuple[str, object]]) -> None:

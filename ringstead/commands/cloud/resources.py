@@ -24,7 +24,7 @@ J = TypeVar("J")
 """The JSON of a request's answer."""
 R = TypeVar("R", bound=Mapping[str, object])
 """The JSON of one resource."""
-Fields = dict[str, Any]
+
 Pairs = Sequence[tuple[str, object]]
 
 
