@@ -69,7 +69,9 @@ class Webhook:
     ) -> None:
         parts = urlsplit(url)
         without_user = parts.netloc.rpartition("@")[2]
-        self._url = parts._replace(netloc=without_user, fragment="").geturl()
+        after_scheme = url.partition("#")[0].partition("://")[2]
+        after_host = after_scheme.removeprefix(parts.netloc)
+        self._url = f"{parts.scheme}://{without_user}{after_host}"
         self._timeout_s = timeout_s
         self._pool: urllib3.HTTPConnectionPool | None = None
         self._manager: urllib3.PoolManager
@@ -79,9 +81,10 @@ class Webhook:
         else:
             self._manager = urllib3.PoolManager(ssl_context=tls)
             if route is not None:
+                target = after_host if after_host.startswith("/") else f"/{after_host}"
                 self._manager.pool_classes_by_scheme = {
-                    "http": _pool_class(urllib3.HTTPConnectionPool, route),
-                    "https": _pool_class(urllib3.HTTPSConnectionPool, route),
+                    "http": _pool_class(urllib3.HTTPConnectionPool, route, target),
+                    "https": _pool_class(urllib3.HTTPSConnectionPool, route, target),
                 }
 
     def send(
@@ -136,12 +139,18 @@ class Webhook:
             _IS_SENDING.reset(token)
 
 
-def _pool_class(base: Any, connect: Callable[[], socket.socket]) -> Any:
-    """Return a subclass of urllib3's pool whose sockets all come from `connect`. TLS still checks the URL's name."""
+def _pool_class(base: Any, connect: Callable[[], socket.socket], target: str) -> Any:
+    """Return a subclass of urllib3's pool whose sockets all come from `connect`. TLS still checks the URL's name.
+
+    It requests `target` as it is written. urllib3 would respell it, which breaks a signature in the URL.
+    """
 
     class Connection(base.ConnectionCls):  # type: ignore[misc]
         def _new_conn(self) -> socket.socket:
             return connect()
+
+        def request(self, method: str, _respelled: str, *arguments: Any, **options: Any) -> None:
+            super().request(method, target, *arguments, **options)
 
     class Pool(base):  # type: ignore[misc]
         ConnectionCls = Connection

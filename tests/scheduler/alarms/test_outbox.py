@@ -151,6 +151,17 @@ async def test_neither_an_answer_nor_the_url_is_shown(answer, problem, caplog):
     assert "top-secret" not in caplog.text
 
 
+@pytest.mark.parametrize("target", ["/h?sig=a%2fb%3d", "/h?a[]=1&b={x}", "/h?x=%41&y=100%", "/h?"])
+async def test_a_webhook_gets_its_path_and_query_as_they_were_written(target):
+    """A receiver may check a signature over them."""
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    root = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
+    async with listener, trio.open_nursery() as nursery:
+        nursery.start_soon(post, root + target, MESSAGE, AllowList.parse([f"{root}/"]))
+        async with await listener.accept() as stream:
+            assert (await stream.receive_some()).startswith(f"POST {target} HTTP/1.1\r\n".encode())
+
+
 async def test_a_cancelled_webhook_closes_its_connection():
     """So a receiver that trickles keeps no thread."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
