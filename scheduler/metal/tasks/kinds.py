@@ -15,6 +15,7 @@ from scheduler.metal.power import services_of
 from scheduler.metal.tasks import checking, marks
 from scheduler.metal.tasks.booting import end_installer, find_installer, start_installer, start_system
 from scheduler.metal.tasks.joining import join_cluster
+from scheduler.metal.tasks.marks import Outdated
 from scheduler.metal.tasks.stage import ATTEMPTS_MAX
 from scheduler.metal.tasks.writing import await_image, erase_disks, install_node, write_image
 from scheduler.records import store
@@ -67,7 +68,8 @@ def _after_failure(task: TaskRecord, data: MachineData, machine: MachineRecord |
 
     A machine in use keeps its state if the task has written nothing.
     """
-    is_restored = task.data.held is not None or task.data.was_held or data.is_outdated
+    is_outdated = data.is_outdated or str(Outdated()) in task.error  # release 0.4 stored only the text
+    is_restored = task.data.held is not None or task.data.was_held or is_outdated
     state = MachineState(data.fails_as)
     fault = "it was aborted" if task.cancelled else task.error
     if data.earlier.state in _IN_USE and machine and machine.written_by != data.nonce:
