@@ -183,7 +183,7 @@ def new_record(transaction: TransactionContext, instance_id: str, first: Add | N
     )
 
 
-def ask_for(transaction: TransactionContext, record: DatabaseRecord, **changes: Any) -> DatabaseRecord:
+def record_change(transaction: TransactionContext, record: DatabaseRecord, **changes: Any) -> DatabaseRecord:
     """Record a change for the engine to carry out, and return the changed record. The caller has locked the record.
 
     A change of `state` is a new operation.

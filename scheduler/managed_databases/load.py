@@ -8,7 +8,7 @@ from scheduler.managed_databases.guest_protocol import Phase, Status
 from scheduler.records.applications.databases import DatabaseRecord
 
 
-def measure(reports: DatabaseReports, record: DatabaseRecord, status: Status, archive_lag_s: float | None) -> None:
+def report_load(reports: DatabaseReports, record: DatabaseRecord, status: Status, archive_lag_s: float | None) -> None:
     """Pass the figures of a guest's status to the monitor. While PostgreSQL is down, only the disk and archive count."""
     used_bytes = status.used_bytes if status.capacity_bytes else None
     if status.phase is Phase.RUNNING:

@@ -20,7 +20,7 @@ from scheduler.errors import RequestError
 from scheduler.formats.installer_protocol import UNKNOWN_DEVICE, Approval, Disk, Inventory
 from scheduler.metal.words import contents_text, is_empty
 from scheduler.records.infrastructure.machines import MachineRecord
-from scheduler.tasks.machine_site import SiteNode
+from scheduler.tasks.machine_services import ClusterNode
 from scheduler.transactions.operations import WrongStateForThis
 
 
@@ -45,7 +45,7 @@ def find_disk(inventory: Inventory, serial: str) -> Disk:
     return found[0]
 
 
-def has_device_of(disk: Disk, node: SiteNode) -> bool:
+def has_device_of(disk: Disk, node: ClusterNode) -> bool:
     """Tell whether the disk holds one of the node's Ringstead devices."""
     return any(name in node.devices for name in disk.device.split(","))
 
@@ -86,7 +86,7 @@ class Consent:
     data_disks      the disks that we have formatted for that node
     """
 
-    nodes: Sequence[SiteNode]
+    nodes: Sequence[ClusterNode]
     erase_devices: Collection[str] = ()
     own_system: str = ""
     own_disks: Collection[str] = ()
@@ -111,7 +111,7 @@ class Consent:
         return Approval(serial, disk.device, disk.is_system)
 
     @classmethod
-    def of(cls, machine: MachineRecord, nodes: Sequence[SiteNode], erase_devices: Collection[str]) -> Consent:
+    def of(cls, machine: MachineRecord, nodes: Sequence[ClusterNode], erase_devices: Collection[str]) -> Consent:
         """Make the consent for a machine, from its record and the operator's `--erase-device` options.
 
         A node's data disks are not among `own_disks`: one that cannot be read probably has its device.
@@ -137,7 +137,7 @@ class Consent:
                     f"disk {serial} may have the last copy of some data while {node.name} is down; {advice}"
                 )
 
-    def _staying(self) -> list[SiteNode]:
+    def _staying(self) -> list[ClusterNode]:
         """Return the nodes of the ring, without the one that this machine replaces."""
         return [node for node in self.nodes if node.is_in_ring and node.name != self.leaving]
 

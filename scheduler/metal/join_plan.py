@@ -25,7 +25,7 @@ from scheduler.metal.machines import node_of
 from scheduler.metal.recognition import check_mac
 from scheduler.pools.placement_requests import parse_zone
 from scheduler.records.infrastructure.machines import MachineRecord, NodeSetup
-from scheduler.tasks.machine_site import BootService, SiteNode
+from scheduler.tasks.machine_services import BootSetup, ClusterNode
 from scheduler.transactions.operations import WrongStateForThis
 
 if TYPE_CHECKING:
@@ -43,19 +43,19 @@ class JoinPlanner:
 
     machine: MachineRecord
     inventory: Inventory
-    nodes: Sequence[SiteNode]
-    service: BootService
+    nodes: Sequence[ClusterNode]
+    service: BootSetup
     erase_devices: Sequence[str] = ()
     replaces: str = ""
     """The name or address of a dead node. That can be the machine's own, if its data disks are lost."""
 
     @property
-    def own(self) -> SiteNode | None:
+    def own(self) -> ClusterNode | None:
         """The node that the machine is already, if any."""
         return node_of(self.machine, self.nodes)
 
     @property
-    def reinstalled(self) -> SiteNode | None:
+    def reinstalled(self) -> ClusterNode | None:
         """The node that the machine stays, if only its system is installed again.
 
         A node whose disks never entered the ring joins anew.
@@ -167,7 +167,7 @@ class JoinPlanner:
 
     # ------------------------------------------------------------------------------------------------------------ membership
 
-    def _replaced(self) -> SiteNode | None:
+    def _replaced(self) -> ClusterNode | None:
         """Return the dead node that the machine is to replace, if any."""
         return dead_node(self.nodes, self.replaces)
 
@@ -251,7 +251,7 @@ class JoinPlanner:
                 kept.append(disk.serial)
         return tuple(kept)
 
-    def _check_devices(self, node: SiteNode, old_systems: Sequence[str]) -> None:
+    def _check_devices(self, node: ClusterNode, old_systems: Sequence[str]) -> None:
         """Check that the machine still has its node's devices.
 
         A missing one may be a folder on a disk of `old_systems`. Overwriting those then needs `--erase-device`.
@@ -277,7 +277,7 @@ class JoinPlanner:
 
     # --------------------------------------------------------------------------------------------------------------- network
 
-    def _with_network(self, setup: NodeSetup, wanted: PlanJoin, model: SiteNode | None) -> NodeSetup:
+    def _with_network(self, setup: NodeSetup, wanted: PlanJoin, model: ClusterNode | None) -> NodeSetup:
         """Return the setup with its NIC, address, gateway and DNS servers.
 
         What the operator has left out is as the last installation had it, or else as the installer got it from DHCP. The
@@ -335,7 +335,7 @@ class JoinPlanner:
             raise RequestError("--bridge is for a host, and takes a name of at most 15 letters and digits")
 
 
-def dead_node(nodes: Sequence[SiteNode], text: str) -> SiteNode | None:
+def dead_node(nodes: Sequence[ClusterNode], text: str) -> ClusterNode | None:
     """Return the node of that name or address, which a machine may replace. None for an empty text.
 
     Raises RequestError if there is no such node, and WrongStateForThis if it is running.

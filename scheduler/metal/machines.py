@@ -15,7 +15,7 @@ from scheduler.records import store
 from scheduler.records.infrastructure.bmcs import BmcRecord
 from scheduler.records.infrastructure.machines import Check, MachinePortRecord, MachineRecord, NodeSetup
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
-from scheduler.tasks.machine_site import SiteNode
+from scheduler.tasks.machine_services import ClusterNode
 
 
 def find_machine(connection: Connection, name: str, *, lock: bool = False) -> MachineRecord:
@@ -63,7 +63,7 @@ def change_check(connection: Connection, machine_id: str, change: Callable[[Chec
         store.change(connection, MachineRecord, machine_id, hardware=changed)
 
 
-def node_of(machine: MachineRecord, nodes: Sequence[SiteNode]) -> SiteNode | None:
+def node_of(machine: MachineRecord, nodes: Sequence[ClusterNode]) -> ClusterNode | None:
     """Return the node that the machine is, if any. After a join that has failed late, that is the one at its address."""
     for node in nodes:
         if node.name == machine.node:

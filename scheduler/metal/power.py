@@ -12,7 +12,7 @@ import trio
 
 from scheduler.metal.machines import node_of
 from scheduler.records.infrastructure.machines import MachineRecord
-from scheduler.tasks.machine_site import MachineServices
+from scheduler.tasks.machine_services import MachineServices
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import WrongStateForThis
 
@@ -52,7 +52,7 @@ async def stop_if_allowed(
     *,
     loses_system: bool = False,
 ) -> None:
-    """Run `stop`, unless the machine is a node that may not lose power. Raises WrongStateForThis and SiteUnavailable."""
+    """Run `stop`, unless the machine is a node that may not lose power. Raises WrongStateForThis and ClusterUnavailable."""
     may_be_node = machine.node or machine.setup.is_invited
     node = None
     if tools.site and may_be_node:

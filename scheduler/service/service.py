@@ -277,7 +277,7 @@ class CloudService:
     def databases(self) -> DatabaseRunner:
         """Managed databases are built and watched only while somebody runs it."""
         from scheduler.managed_databases.engine.runner import DatabaseRunner
-        from scheduler.managed_databases.load import measure
+        from scheduler.managed_databases.load import report_load
 
         async def ask(record: DatabaseRecord, guard: Guard, request: Request[A]) -> A:
             user = f"database {record.name}"
@@ -285,7 +285,7 @@ class CloudService:
             return await self.ask(caller, request, guard=guard)
 
         runner = DatabaseRunner(self._parts[0].name, self.tools, self._parts[2], ask)
-        runner.on_status = partial(measure, self._parts[0].monitor.database_reports)
+        runner.on_status = partial(report_load, self._parts[0].monitor.database_reports)
         return runner
 
     async def _log_in(self, stack: StackRecord, guard: Guard | None) -> Ask:

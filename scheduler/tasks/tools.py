@@ -50,7 +50,7 @@ if TYPE_CHECKING:  # commands import this module, and must not load numpy
     from scheduler.backups.repository import BackupStore
     from scheduler.claims.booking import Booked
     from scheduler.placement.moves import Move, MovePlan
-    from scheduler.tasks.machine_site import MachineServices
+    from scheduler.tasks.machine_services import MachineServices
 
 LACKS: Final = "lacks"
 """The key of `TaskData.lacks`, which is CAPACITY or QUOTA. A released name."""

@@ -1,4 +1,4 @@
-"""The cluster around the controller, as machines need it (`scheduler.tasks.machine_site.MachineServices`).
+"""The cluster around the controller, as machines need it (`scheduler.tasks.machine_services.MachineServices`).
 
 It reads the same stored records, and asks the same agents, as the commands of `ringstead node` do.
 
@@ -40,20 +40,20 @@ from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.ring import RingHealth
 from scheduler.pools.safety.stores import FULL
 from scheduler.records.types import ImageRecord
-from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
+from scheduler.tasks.machine_services import BootSetup, ClusterNode, ClusterUnavailable
 
 TOKENS_MAX: Final = 3
 
 
 @contextmanager
 def _explained() -> Iterator[None]:
-    """Turn the cluster's errors into the scheduler's: RequestError for a usage error, and else SiteUnavailable."""
+    """Turn the cluster's errors into the scheduler's: RequestError for a usage error, and else ClusterUnavailable."""
     try:
         yield
     except UsageError as error:
         raise RequestError(str(error)) from error
     except (StoreError, RingsteadError) as error:
-        raise SiteUnavailable(f"the cluster cannot answer now: {str(error) or type(error).__name__}") from error
+        raise ClusterUnavailable(f"the cluster cannot answer now: {str(error) or type(error).__name__}") from error
 
 
 class ClusterSite:
@@ -66,7 +66,7 @@ class ClusterSite:
         self._registry = Registry(store)
         self._is_node = DataDirectory(settings.ring_file.parent).member_file.exists()
 
-    async def nodes(self) -> tuple[SiteNode, ...]:
+    async def nodes(self) -> tuple[ClusterNode, ...]:
         if not self._is_node:
             return ()
         with _explained():
@@ -75,7 +75,7 @@ class ClusterSite:
         agents = await self._ask_agents([each for each in members if not self._has_device_up(each)], DOUBTFUL_S_MAX)
         in_ring = {device.id for ring in self._store.cluster.rings for device in ring.disks}
         return tuple(
-            SiteNode(
+            ClusterNode(
                 each.name,
                 each.place.address,
                 each.place.zone_name,
@@ -88,14 +88,14 @@ class ClusterSite:
             for each in members
         )
 
-    async def boot_service(self) -> BootService:
+    async def boot_service(self) -> BootSetup:
         if not self._is_node:
-            return BootService()
+            return BootSetup()
         with _explained():
             record = await BootStore(self._store).read()
-            service = BootService()
+            service = BootSetup()
             if record.dhcp:
-                service = BootService(interface=record.dhcp.interface, is_own_dhcp=bool(record.dhcp.first))
+                service = BootSetup(interface=record.dhcp.interface, is_own_dhcp=bool(record.dhcp.first))
             build = record.installer
             if build is None:
                 return service

@@ -11,7 +11,7 @@ from scheduler.errors import ErrorKind, RequestError, ServiceError
 from scheduler.managed_databases.datastores import find_datastore
 from scheduler.managed_databases.engine.step import Step
 from scheduler.managed_databases.guest_protocol import JobKind
-from scheduler.managed_databases.instances import ask_for, new_record
+from scheduler.managed_databases.instances import new_record, record_change
 from scheduler.records import store
 from scheduler.records.applications.databases import DatabaseRecord, DatabaseSource, DatabaseState, RestoreTest
 from scheduler.transactions.display_names import names_for
@@ -99,7 +99,7 @@ async def end(step: Step, passed: bool | None, text: str) -> None:
     def work(transaction: TransactionContext) -> None:
         _note_result(transaction, step.record.tested_id, passed, text)
         scratch = store.get(transaction.connection, DatabaseRecord, step.record.id, lock=True)
-        ask_for(transaction, scratch, state=DatabaseState.DELETING)
+        record_change(transaction, scratch, state=DatabaseState.DELETING)
 
     await step.holder.commit(work)
 

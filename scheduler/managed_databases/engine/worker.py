@@ -28,7 +28,7 @@ from scheduler.managed_databases.engine.deletion import delete
 from scheduler.managed_databases.engine.step import LeaseHolder, Step, Waiting, is_final
 from scheduler.managed_databases.guest import call_guest
 from scheduler.managed_databases.guest_protocol import ReadStatus, Status
-from scheduler.managed_databases.instances import ask_for, find_instance
+from scheduler.managed_databases.instances import find_instance, record_change
 from scheduler.managed_databases.problems import is_held, used_share
 from scheduler.records import store
 from scheduler.records.applications.databases import (
@@ -328,7 +328,7 @@ class Worker:
         def work(transaction: TransactionContext) -> None:
             now = store.get(transaction.connection, DatabaseRecord, self._id, lock=True)
             if now.generation == now.applied_generation == step.record.generation:
-                ask_for(transaction, now, state=DatabaseState.RESIZING, size_bytes=size_bytes)
+                record_change(transaction, now, state=DatabaseState.RESIZING, size_bytes=size_bytes)
 
         if not step.record.fault or trio.current_time() - self._grown_s >= GROW_RETRY_S:
             self._grown_s = trio.current_time()

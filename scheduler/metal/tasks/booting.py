@@ -27,7 +27,7 @@ from scheduler.metal.tasks import marks, sightings
 from scheduler.metal.tasks.stage import BOOT_S_MAX, POLL_S, MachineStage, Silence, action
 from scheduler.records import store
 from scheduler.records.infrastructure.machines import InstallerRecord, MachineRecord
-from scheduler.tasks.machine_site import BootService
+from scheduler.tasks.machine_services import BootSetup
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.tools import Change, Outcome
 from scheduler.transactions.operations import WrongStateForThis
@@ -39,7 +39,7 @@ _OPTIONAL_ATTEMPTS_MAX: Final = 12
 log = structlog.get_logger("scheduler.machines")
 
 
-def uses_media(machine: MachineRecord, service: BootService) -> bool:
+def uses_media(machine: MachineRecord, service: BootSetup) -> bool:
     """Tell whether the BMC starts the installer from virtual media, and not from the network.
 
     Raises WrongStateForThis if it has no way to start it.

@@ -16,7 +16,7 @@ from scheduler.metal.machines import ip_of
 from scheduler.metal.tasks import marks, sightings
 from scheduler.metal.tasks.stage import BOOT_S_MAX, POLL_S, MachineStage, Silence, action
 from scheduler.records.infrastructure.machines import NodeSetup
-from scheduler.tasks.machine_site import SiteNode
+from scheduler.tasks.machine_services import ClusterNode
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.tools import Outcome
 from scheduler.transactions.operations import WrongStateForThis
@@ -76,7 +76,7 @@ def _advice(stage: MachineStage, setup: NodeSetup) -> str:
     return f"{stage.data.disk_refusal}; {advice}" if stage.data.disk_refusal else advice
 
 
-def _at_address(nodes: tuple[SiteNode, ...], setup: NodeSetup) -> SiteNode | None:
+def _at_address(nodes: tuple[ClusterNode, ...], setup: NodeSetup) -> ClusterNode | None:
     """Return the node that has the setup's address, if any."""
     return next((node for node in nodes if node.address == ip_of(setup)), None)
 

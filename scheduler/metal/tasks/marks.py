@@ -15,7 +15,7 @@ Rejected: a mark on the machine's disk. Only the installer could read it, after 
 
 from __future__ import annotations
 
-from scheduler.tasks.machine_site import MachineServices
+from scheduler.tasks.machine_services import MachineServices
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.transactions.operations import WrongStateForThis
 
@@ -33,7 +33,7 @@ class Outdated(WrongStateForThis):
 async def claim(services: MachineServices, machine_id: str, data: MachineData, key: str = "") -> None:
     """Move the machine's mark on, so that this task may switch the power or, with `key`, give orders to that installer.
 
-    A mark that is there already stays. Raises Outdated if the mark belongs to other work, and SiteUnavailable.
+    A mark that is there already stays. Raises Outdated if the mark belongs to other work, and ClusterUnavailable.
     """
     old = data.nonce if key else data.earlier_mark
     new = f"{data.nonce}/{key}" if key else data.nonce
@@ -42,7 +42,7 @@ async def claim(services: MachineServices, machine_id: str, data: MachineData, k
 
 
 async def close(services: MachineServices, machine_id: str, data: MachineData) -> None:
-    """Mark the task as ended, so that no copy of it can act again. A later task's mark stays. Raises SiteUnavailable."""
+    """Mark the task as ended, so that no copy of it can act again. A later task's mark stays. Raises ClusterUnavailable."""
     ended = f"{data.nonce}/ended"
     mark = await services.read_mark(machine_id)
     while mark != ended and (mark == data.earlier_mark or mark.partition("/")[0] == data.nonce):

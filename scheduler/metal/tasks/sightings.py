@@ -18,7 +18,7 @@ from typing import Final
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
 from scheduler.metal.tasks.stage import MachineStage
-from scheduler.tasks.machine_site import SiteUnavailable
+from scheduler.tasks.machine_services import ClusterUnavailable
 
 FIRST_S: Final = 180.0
 """Most machines have called by then."""
@@ -108,7 +108,7 @@ async def served_count(stage: MachineStage, device: str) -> int | None:
         with suppress(ValueError):  # the servers know a BMC only by its address
             clients = [str(ip_address(stage.login.address.host))]
     if clients:
-        with suppress(SiteUnavailable):
+        with suppress(ClusterUnavailable):
             return await stage.services.served_count(clients)
     return None
 

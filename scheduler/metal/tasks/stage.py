@@ -28,7 +28,7 @@ from scheduler.records.infrastructure.machines import InstallerRecord, MachineRe
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskRecord
 from scheduler.tasks.machine import Event
-from scheduler.tasks.machine_site import MachineServices, SiteUnavailable
+from scheduler.tasks.machine_services import ClusterUnavailable, MachineServices
 from scheduler.tasks.task_data.machines import MachineData
 from scheduler.tasks.task_kinds import Action
 from scheduler.tasks.tools import Change, Job, Outcome
@@ -164,7 +164,7 @@ def action(act: Callable[[MachineStage], Awaitable[Outcome]]) -> Action:
         try:
             stage = await job.tools.database.transact(read)
             return await act(stage)
-        except (BmcError, SiteUnavailable) as error:
+        except (BmcError, ClusterUnavailable) as error:
             return Outcome(Event.AGAIN, str(error))
         except marks.Outdated as error:
             return Outcome(Event.IMPOSSIBLE, str(error), MachineData(is_outdated=True))

@@ -16,7 +16,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.servers.needs import Need
 from scheduler.lifecycle.servers.new_server import BlockDevice
 from scheduler.managed_databases.datastores import ENGINES, find_datastore, unfit_text
-from scheduler.managed_databases.instances import Instance, ask_for, image_features, read_instance
+from scheduler.managed_databases.instances import Instance, image_features, read_instance, record_change
 from scheduler.managed_databases.problems import is_held
 from scheduler.records import store
 from scheduler.records.applications.databases import DatabaseRecord, DatabaseSource, DatabaseState, RepositoryRecord
@@ -74,7 +74,7 @@ async def _change(
         record = built_instance(connection, request.name, request.project, lock=True, deleting_too=_only_grows(request))
         describe = describer(context, connection)
         fields = changes(transaction, record)
-        return describe(ask_for(transaction, record, **fields))
+        return describe(record_change(transaction, record, **fields))
 
     answer = await context.request(work)
     context.service.databases.wake()
@@ -128,7 +128,7 @@ async def restart_database(request: RestartDatabase, context: Context) -> Databa
         if not is_held(record):
             return None
         describe = describer(context, transaction.connection)
-        return describe(ask_for(transaction, record))
+        return describe(record_change(transaction, record))
 
     if released := await context.request(release_if_held):
         context.service.databases.wake()
@@ -280,7 +280,9 @@ async def delete_database(request: DeleteDatabase, context: Context) -> Database
             if is_its_copy and other.is_reading_source:
                 raise InUse(f"{record.name} is being copied to {other.name}; wait for that, or delete {other.name}")
         # A repeated request is a new operation, which tries again what has failed.
-        record = ask_for(transaction, record, state=DatabaseState.DELETING, is_forced=request.force or record.is_forced)
+        record = record_change(
+            transaction, record, state=DatabaseState.DELETING, is_forced=request.force or record.is_forced
+        )
         describe = describer(context, connection)
         return describe(record)
 

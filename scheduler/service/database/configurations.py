@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from scheduler.answers.databases import ConfigurationDetails
 from scheduler.lifecycle.servers.labels import check_description
 from scheduler.managed_databases.datastores import ENGINES, find_datastore
-from scheduler.managed_databases.instances import ask_for
+from scheduler.managed_databases.instances import record_change
 from scheduler.records import store
 from scheduler.records.applications.databases import DatabaseConfigurationRecord as Configuration
 from scheduler.records.applications.databases import DatabaseRecord
@@ -89,7 +89,7 @@ async def update_configuration(request: requests.UpdateDatabaseConfiguration, co
         if settings != record.settings:
             for instance_id, _ in details.instances:
                 instance = store.get(connection, DatabaseRecord, instance_id, lock=True)
-                ask_for(transaction, instance, fault=instance.fault)
+                record_change(transaction, instance, fault=instance.fault)
         return details
 
     answer = await context.request(update)

@@ -35,7 +35,7 @@ from scheduler.requests.machines import AddMachine, DeleteMachine, ManageMachine
 from scheduler.service.machine.details import machine_details
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
-from scheduler.tasks.machine_site import SiteNode
+from scheduler.tasks.machine_services import ClusterNode
 from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_name
 
 MACHINES_MAX: Final = 1000
@@ -165,7 +165,7 @@ async def _checked_node(context: Context, name: str, bmc: _TriedBmc | None) -> s
     raise RequestError(f"there is no node {short(name)!r}; `ringstead node list` shows them")
 
 
-def _check_power(node: SiteNode | None, bmc: _TriedBmc | None) -> None:
+def _check_power(node: ClusterNode | None, bmc: _TriedBmc | None) -> None:
     """Raise RequestError if the node runs while the BMC says that its machine is off.
 
     That BMC is another machine's, and fencing through it would declare a running host dead.

@@ -54,7 +54,7 @@ from scheduler.service.machine.details import machine_details
 from scheduler.service.machine.enrolment import check_unprotected
 from scheduler.service.service import Context, handles
 from scheduler.tasks import holds, tasks
-from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
+from scheduler.tasks.machine_services import BootSetup, ClusterNode, ClusterUnavailable
 from scheduler.tasks.task_data.machines import CheckData, Earlier, MachineData
 from scheduler.transactions import references
 from scheduler.transactions.operations import Busy, TransactionContext, WrongStateForThis
@@ -74,8 +74,8 @@ class _IdleMachine:
     context: Context
     shown: MachineDetails
     login: BmcLogin | None
-    nodes: Sequence[SiteNode] = ()
-    service: BootService = BootService()  # noqa: RUF009 (it is frozen)
+    nodes: Sequence[ClusterNode] = ()
+    service: BootSetup = BootSetup()  # noqa: RUF009 (it is frozen)
 
     @classmethod
     async def read(cls, context: Context, name: str) -> _IdleMachine:
@@ -512,7 +512,7 @@ async def abort_machine(request: AbortMachine, context: Context) -> MachineDetai
 
     task = await context.request(abort)
     if not _tidies_up(task):
-        with suppress(SiteUnavailable):  # the abort holds all the same
+        with suppress(ClusterUnavailable):  # the abort holds all the same
             await marks.close(services_of(context.tools), task.subject, MachineData.of(task.data))
     await context.controller.await_task(task.id, ABORT_S_MAX)
     return await context.read(lambda connection: machine_details(connection, task.subject, context.tools.now_s()))

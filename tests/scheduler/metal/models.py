@@ -19,7 +19,7 @@ from scheduler.errors import RequestError
 from scheduler.formats import installer_protocol as protocol
 from scheduler.formats.installer_protocol import Call, Caller, Disk, Download, Inventory, Nic, Order, Reply, Report
 from scheduler.requests.machines import ChooseBoot, InstallerCall
-from scheduler.tasks.machine_site import BootService, SiteNode, SiteUnavailable
+from scheduler.tasks.machine_services import BootSetup, ClusterNode, ClusterUnavailable
 
 GB = 10**9
 BOOT_S, WRITE_S = 12.0, 9.0
@@ -31,13 +31,13 @@ Ask = Callable[[object], Awaitable[object]]
 class ModelSite:
     """Three nodes that were installed by hand. `step` is awaited before and after each change."""
 
-    members: dict[str, SiteNode] = field(
+    members: dict[str, ClusterNode] = field(
         default_factory=lambda: {
-            f"n{n}": SiteNode(f"n{n}", f"192.0.2.{n}", f"z{n}", (f"disk1-{n}",), True, True) for n in (1, 2, 3)
+            f"n{n}": ClusterNode(f"n{n}", f"192.0.2.{n}", f"z{n}", (f"disk1-{n}",), True, True) for n in (1, 2, 3)
         }
     )
-    service: BootService = field(
-        default=BootService(Download("/system", GB, "md5"), 8 * GB, "http://192.0.2.1/iso", "br0", is_own_dhcp=True)
+    service: BootSetup = field(
+        default=BootSetup(Download("/system", GB, "md5"), 8 * GB, "http://192.0.2.1/iso", "br0", is_own_dhcp=True)
     )
     marks: dict[str, str] = field(default_factory=dict)
     invitations: dict[str, tuple[str, str]] = field(default_factory=dict)
@@ -49,7 +49,7 @@ class ModelSite:
     async def _answer(self) -> None:
         await trio.sleep(0.01)
         if not self.is_up:
-            raise SiteUnavailable("the store is down")
+            raise ClusterUnavailable("the store is down")
 
     async def nodes(self):
         await self._answer()
@@ -93,7 +93,7 @@ class ModelSite:
         await self._answer()
         return self.marks.get(machine_id, "")
 
-    def admit(self, token: str, options: tuple[str, ...], disk_count: int) -> SiteNode:
+    def admit(self, token: str, options: tuple[str, ...], disk_count: int) -> ClusterNode:
         """As `node join` would. Raises ValueError."""
         replaces, reinstalls = self.invitations.pop(token)
         if reinstalls:
@@ -102,7 +102,7 @@ class ModelSite:
             raise ValueError("another node has this address")
         self.members.pop(replaces, None)
         name, devices = f"n{next(self.numbers)}", tuple(f"disk-{next(self.numbers)}" for _ in range(disk_count))
-        self.members[name] = SiteNode(name, options[1], options[3], devices, is_host="--compute" in options)
+        self.members[name] = ClusterNode(name, options[1], options[3], devices, is_host="--compute" in options)
         return self.members[name]
 
     def change(self, name: str, **changes: bool) -> None:

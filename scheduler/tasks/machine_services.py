@@ -11,12 +11,12 @@ from scheduler.formats.installer_protocol import Download
 from scheduler.records.types import ImageRecord
 
 
-class SiteUnavailable(SchedulerError):
+class ClusterUnavailable(SchedulerError):
     """The object store cannot answer now. Nobody is at fault, and a later try may work."""
 
 
 @dataclass(frozen=True, slots=True)
-class SiteNode:
+class ClusterNode:
     """A member of the cluster.
 
     zone         as `node join --zone` takes it
@@ -36,7 +36,7 @@ class SiteNode:
 
 
 @dataclass(frozen=True, slots=True)
-class BootService:
+class BootSetup:
     """What `machine image` and `machine netboot` have set up.
 
     system          the node's system; None until there is an installer
@@ -56,14 +56,14 @@ class BootService:
 class MachineServices(Protocol):
     """What the controller asks of its cluster for machines: nodes, boot servers, join tokens and marks.
 
-    All methods raise SiteUnavailable. Nothing here is in the controller's database, so none of it goes back with that.
+    All methods raise ClusterUnavailable. Nothing here is in the controller's database, so none of it goes back with that.
     """
 
-    async def nodes(self) -> tuple[SiteNode, ...]:
+    async def nodes(self) -> tuple[ClusterNode, ...]:
         """Return the cluster's members, as a majority knows them. There are none in a cluster of `ringstead up`."""
         ...
 
-    async def boot_service(self) -> BootService: ...
+    async def boot_service(self) -> BootSetup: ...
 
     async def served_count(self, clients: Sequence[str]) -> int | None:
         """Count what the boot servers have given out: bytes of the ISO to IP addresses, and scripts to MACs.
