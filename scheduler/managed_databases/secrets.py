@@ -1,7 +1,14 @@
 """An instance's secrets, sealed under the cluster key: its TLS keys, and its first users until the guest has them.
 
-Each instance is its own certificate authority. So clients keep trusting it when its names change, and a certificate that
-is stolen from one guest passes for no other. The guest never gets the authority's key.
+Problem: clients must keep trusting an instance when its names change, and a certificate that is stolen from one guest
+must pass for no other.
+
+Idea: each instance is its own certificate authority. New names get a new certificate and key from the same authority.
+
+Invariants:
+- The guest never gets the authority's key.
+- All certificates are valid from 2020 to 2099, whenever they are made.
+- Secrets are sealed with their instance's id, so they open for no other.
 """
 
 from __future__ import annotations

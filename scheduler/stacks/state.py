@@ -1,10 +1,15 @@
 """A stack's rows, unsealed: what the planner compares a template with, and what the engine changes.
 
-A row is one *creation* of a resource, and is a `Node` in memory. During a replacement a name has several creations, of
-which one is current. A nested stack has no row of its own: its id is that of the resource that it is. So one `Tree` holds
-a root stack with all that is nested in it.
+Problem: a replacement needs the old and the new resource at once, and a signal can arrive while the engine changes a row.
 
-A row has two sealed columns. The engine writes its `State`. The resource's type writes its `data`, also during signals.
+Idea: a row is one *creation* of a resource, and is a `Node` in memory. During a replacement a name has several creations,
+of which one is current. A nested stack has no row of its own: its id is that of the resource that it is. So one `Tree`
+holds a root stack with all that is nested in it.
+
+Invariants:
+- A row has two sealed columns. The engine writes its `State`. The resource's type writes its `data`, also during signals.
+- A column is sealed with its name and its row's id, so it opens in no other place.
+- A `State` of another release can be read. Unknown fields are left out, and missing ones get their defaults.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""The pass that creates an instance or carries out a change: parts, repository, then the guest."""
+"""The pass that creates an instance or carries out a change: parts, repository, then the guest.
+
+Problem: a change can be interrupted at any step, and it may be the remedy for a guest or a store that is in trouble.
+
+Idea: each pass begins at the top and does what is missing; see docs/decisions/databases-converge.md. The guest's
+configuration is one document with a digest. It is sent only if the guest reports another digest.
+
+Invariants:
+- A pass succeeds only if the guest runs with the wanted configuration.
+- A failure to configure the guest is raised only after the server's changes, so a full disk can still grow.
+- Once the record says that the instance has data, its guest gets no source.
+- Silence alone does not fail a user's creation that may have data. Its guest may return with the restore finished.
+- A certificate is stored before the guest gets it. The first users are kept until the guest has made or refused them.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,14 @@
 """Test restores. The latest moment is restored into a scratch instance, which reads all its tables and deletes itself.
 
-The scratch instance lets nobody in, and archives nothing. It counts towards the project's quotas while it exists.
+Problem: only a restore shows that backups work, and it must not disturb the instance that they are of.
+
+Idea: the scratch instance is an ordinary one whose record has a `tested_id`. So it takes the path of a real restore, with
+the image that this would get. It counts towards the project's quotas while it exists.
+
+Invariants:
+- The scratch instance lets nobody in, archives nothing, and runs no subscription.
+- An instance has one test at a time. A scheduled test starts only while no other one runs in the whole cloud.
+- One transaction records the result and begins the deletion of the scratch instance.
 """
 
 from __future__ import annotations

@@ -1,7 +1,15 @@
 """One pass over one instance: what it has read, and its ways to act and to end.
 
-A pass does what is missing, in a fixed order. Where it would have to wait it raises `Waiting`, and the next pass begins
-at the top with fresh records. So a restart of the controller is nothing special.
+Problem: a change can take hours. Meanwhile the controller can die or lose its lease, and a newer request can arrive.
+
+Idea: a pass does what is missing, in a fixed order. Where it would have to wait it raises `Waiting`, and the next pass
+begins at the top with fresh records. So a restart of the controller is nothing special.
+
+Invariants:
+- `commit` checks the lease in its own transaction. `call` checks it before it reaches the guest.
+- `record_progress` writes nothing once a newer request has replaced the change.
+- `run_task` starts a task only if the operation has none of that kind for the subject, and no other is open there.
+- `run_job` starts a job only if the guest has answered, and does not list it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,13 @@
 """The events of a root stack and its nested stacks.
 
-An id is a hash of the root's id and a number. So the primary key orders a stack's events, and a marker still works after
-its event was dropped. The root's lock makes that the order of the commits.
+Problem: clients page through events with the last id as a marker. Ids must look like UUIDs, and old events are dropped.
+
+Idea: an id is a hash of the root's id, followed by a number. So the primary key orders a stack's events, and a marker
+still works after its event was dropped.
+
+Invariants:
+- Numbers are given under the root's lock, so their order is that of the commits.
+- Adding events drops only those before the newest `EVENT_COUNT_MAX`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,16 @@
-"""What all steps of one operation share: retries, hooks, consent, and how a failure is recorded."""
+"""What all steps of one operation share: retries, hooks, consent, and how a failure is recorded.
+
+Problem: a step must outlast an outage of the cloud or the database. It must not destroy data without consent, or show a
+secret in its failure. See docs/decisions/stacks-converge.md.
+
+Invariants:
+- `attempt` repeats only after a transient error. Each try first waits for the node's requests in flight, and checks that
+  the stack's user still has rights.
+- A run that serves signals has no consent. It may destroy only data that goes with a member of a scaling group.
+- A change that is `Refused` leaves the resource's status as it is.
+- A failure's text is recorded without the node's secret properties. A defect's message is neither recorded nor logged.
+- A hook is committed as reached before the wait, so a restart does not pause at a cleared one again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Connects a stack's rows with its templates: binds stored sources, and answers `get_resource` and `get_attr`."""
+"""Connects a stack's rows with its templates: binds stored sources, and answers `get_resource` and `get_attr`.
+
+Problem: clients poll, binding a template can take seconds, and a stack in memory can take twenty times its stored size.
+
+Idea: the last few bound templates are cached by the id of their source. Projects take turns at the expensive work.
+
+Invariants:
+- `root` binds one stored source of a project at a time. Whoever has waited looks in the cache again.
+- `reading` admits `LARGE_READS_MAX` large stacks at a time, and one of each project. Small ones don't wait.
+- Rows are unsealed after the transaction that has read them, because all writers wait for that.
+- A `Level` answers from the tree alone, and never asks the cloud.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,14 @@
 """Asks the cloud whether it would allow the changes of a plan, and collects the problems.
 
-Each change is checked alone as the plan reaches it. Quotas, room and networks are checked at the end, for all together.
+Problem: changes that are each allowed may not fit together, and a name that the cloud lacks may come from the same plan.
+
+Idea: each change is checked alone as the plan reaches it. Quotas, room and networks are checked at the end, for all
+together. A missing name is judged then too. The spares of rolling updates are tried one group at a time.
+
+Invariants:
+- A preview only reads. `ask` gives equal requests the same answer or error.
+- A missing name is no problem if another resource of the plan may get it.
+- If the cloud is busy or unavailable during a check, that is raised. It is not reported as a problem of the template.
 """
 
 from __future__ import annotations

@@ -1,6 +1,15 @@
 """A connection over the local socket, in PostgreSQL's simple query protocol.
 
-Rejected: psql, whose start costs more than the query, at every status; a driver, which would be the daemon's only library.
+Problem: the daemon queries at every status, mostly as the superuser, and in databases whose owners choose their settings.
+
+Rejected: psql, whose start costs more than the query, at every status; a driver, which would be the daemon's only
+library.
+
+Invariants:
+- A session starts with the settings of `SESSION`, whatever the instance or a database's owner has chosen. Only those
+  about logs and statistics are left out for an ordinary user, who may not set them.
+- The server's error is raised only once it is ready for the next query, or the connection is lost.
+- The data of COPY is sent while the server's messages are read, so neither side waits for the other.
 """
 
 from __future__ import annotations

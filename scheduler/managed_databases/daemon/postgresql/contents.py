@@ -1,7 +1,16 @@
 """Users and databases.
 
-Each database belongs to a role of its own that can't log in, and only that role's members may connect. A user with access
-is a member, and `sharing` gives that role what is made there. All of this is in PostgreSQL's catalog, so backups have it.
+Problem: access is given for a whole database, but in PostgreSQL each object has one owner, who may be deleted.
+
+Idea: each database belongs to a role of its own that can't log in, and only that role's members may connect. A user with
+access is a member, and `sharing` gives that role what is made there. All of this is in PostgreSQL's catalog, so backups
+have it. If a grant can't hand over all objects in time, a file on the volume reminds `resume_sharing` of the rest.
+
+Invariants:
+- Calls make one change at a time.
+- A deleted user's objects go to their database's role. The superuser would run the user's functions with its own rights.
+- A user stays listed until the last step of its deletion, so an interrupted one can be repeated.
+- A password is set only as a SCRAM verifier.
 """
 
 from __future__ import annotations

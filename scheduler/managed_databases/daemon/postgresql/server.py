@@ -1,7 +1,14 @@
 """PostgreSQL's process and its configuration files.
 
-The files are generated in memory, outside the data directory, so that no backup holds a key. What durability and backups
-rest on is given on the command line, which neither a setting nor ALTER SYSTEM overrides.
+Problem: users choose settings, and root can run ALTER SYSTEM. Neither may weaken durability or archiving.
+
+Invariants:
+- What durability and backups rest on is given on the command line, which neither a setting nor ALTER SYSTEM overrides.
+- The files are generated in memory, outside the data directory, so that no backup holds a key.
+- What ALTER SYSTEM has written is erased at each start and reload. It could keep PostgreSQL from starting.
+- A client from the network needs TLS, a password and an allowed address. A reload ends the sessions from other addresses.
+- `start` refuses the data of another major version.
+- `stop` cuts a shutdown short only once the control file says that the data is shut down.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Users' imports and exports, as jobs that show their progress and can be cancelled."""
+"""Users' imports and exports, as jobs that show their progress and can be cancelled.
+
+Problem: an import that fails or is interrupted leaves remains, and a backup can have them too. They must be dropped, but
+not from under an import that runs.
+
+Invariants:
+- One lock covers an import, the removal of remains, and the export for a new major version. So no two of them overlap.
+- That export drops the remains first, so the copy has no half of an import.
+- A removal is due after each start of the daemon and each failed import, until `clean_up_if_due` has succeeded.
+"""
 
 from __future__ import annotations
 

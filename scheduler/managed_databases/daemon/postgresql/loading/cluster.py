@@ -1,4 +1,16 @@
-"""Walks through a dump of several databases, and makes the exact copy that a new major version gets."""
+"""Walks through a dump of several databases, and makes the exact copy that a new major version gets.
+
+Problem: a dump mixes statements about roles and databases with the contents of each database. An import and an exact copy
+load contents with the same loader, but treat the rest differently. See docs/decisions/dumps-are-loaded-without-rights.md.
+
+Idea: one walk serves both. It gives the global statements to a `Target`, and the others to their database's `Loader`.
+Those are held back until the target finds one that is worth a database.
+
+Invariants:
+- One database is loaded at a time, in the order of the dump. The first error ends the load.
+- An exact copy applies a database's settings and grants after its contents, because they could keep the loading role out.
+- An empty export fails the copy.
+"""
 
 from __future__ import annotations
 
