@@ -1,11 +1,16 @@
 """Reads YAML or JSON into plain JSON values, and finds the line of a path.
 
+Problem: a short file can grow huge through aliases, or nest very deeply. And a mistake that is found much later needs its
+line.
+
 Idea: values are built straight from libyaml's events, which lets limits stop a file early. They carry no positions: the
 text is read again for those. A long text is read again at once, because mistakes may be located in the event loop.
 
 Rejected: `yaml.load`. It is several times slower, accepts duplicate keys, and overflows the stack on deep nesting.
 
-Keys are always strings. Dates stay strings as in Heat, and so does whatever else JSON has no number for.
+Invariants:
+- Keys are always strings. Dates stay strings as in Heat, and so does whatever else JSON has no number for.
+- Each use of an alias is charged to the meter at the size of its value.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
 """OS::Heat::Stack: a nested stack whose template is the value of a property.
 
-Heat makes a separate stack for it, which may be in another region. Here it is a nested template with other names for its
-parameters and outputs, so that plans, consent and secrets cover what is in it.
+Problem: Heat makes a separate stack for it, which may be in another region. Plans, consent and secrets must still cover
+what is in it.
+
+Idea: here it is a nested template with other names for its parameters and outputs. A `context` must be empty.
+
+Invariant: its template is known before anything is applied. One that reads a resource or a hidden value is refused.
 """
 
 from __future__ import annotations

@@ -1,7 +1,14 @@
 """Hides the known mistakes of a source, so that the next check finds another one.
 
+Problem: a check stops at its first mistake, but the user wants to see all of them, and each only once.
+
 Idea: `Unknown` passes every check. So a wrong part is replaced by it, and what depends on that part causes no second
-message. A patched source is only checked: it is never stored or applied.
+message. A misspelt key gets the name that was meant. If a mistake comes again, the patch moves up to the part around it.
+The search ends at a mistake that nothing can hide, such as an exceeded limit.
+
+Invariants:
+- A patched source is only checked: it is never stored or applied.
+- A patch copies what it changes, because a YAML alias may share that value.
 """
 
 from __future__ import annotations

@@ -1,8 +1,13 @@
 """An environment's `resource_registry`, as one stack of a tree sees it.
 
-A registry maps the name of a type to another type or to a template, also by a prefix such as `OS::Old::*`. Under
-`resources` it has entries for single resources, by name or pattern, which nest as the stacks do. A resource's own
-mapping comes first, then the one for its type, then the longest prefix.
+Problem: a registry maps the name of a type to another type or to a template, also by a prefix such as `OS::Old::*`. Under
+`resources` it has entries for single resources, by name or pattern, which nest as the stacks do. So several mappings may
+fit one resource, and they may form a circle.
+
+Idea: a resource's own mapping comes first, then the one for its type, then the longest prefix. A nested stack gets a
+registry without the type's mapping that led to it, so a template that stands for a type can use that type.
+
+Invariant: `resolve` follows at most `NESTING_MAX` mappings. A longer chain is refused as a circle.
 """
 
 from __future__ import annotations

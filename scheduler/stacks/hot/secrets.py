@@ -1,7 +1,13 @@
 """Which properties hold secrets, and how to keep those out of messages.
 
+Problem: a secret passes through functions, attributes and nested stacks, and may not look the same afterwards.
+
 Idea: secrecy follows the functions, not the values. So a password stays hidden after `digest` or `str_split`, and a plan
 knows what to hide before the value exists. Searching for values is only for messages, which types and the cloud write.
+
+Invariants:
+- A read of a resource that is not traced yet counts as secret.
+- If there are too many secrets to search a message for, the whole message is withheld.
 """
 
 from __future__ import annotations

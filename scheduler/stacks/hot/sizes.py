@@ -1,4 +1,13 @@
-"""Measures and encodes JSON values. Encoding a value takes time for each item, and room for each character."""
+"""Measures and encodes JSON values.
+
+Problem: encoding a value takes time for each item, and room for each character. The encoder in C keeps the GIL, so a
+large value would hold up the event loop.
+
+Idea: a `Size` counts both. `json_pieces` measures first, and encodes a large value in Python, which can be paced. `Room`
+counts the values that go into one answer, and tells which no longer fit.
+
+Invariant: the pieces join to what `json.dumps` gives, so a digest does not depend on which encoder ran.
+"""
 
 from __future__ import annotations
 

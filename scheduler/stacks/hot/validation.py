@@ -1,7 +1,14 @@
 """Checks a whole tree of stacks before anything is changed, and lists what only the cloud can check.
 
+Problem: a few nested groups can stand for very many resources, and only the cloud knows whether a name exists.
+
 Idea: a nested stack is checked through its sample, so a group costs one member whatever its size. A name or id of
-something in the cloud becomes a `Lookup`, which the caller resolves. So nothing here does I/O.
+something in the cloud becomes a `Lookup`, which the caller resolves.
+
+Invariants:
+- Nothing here does I/O.
+- A sample counts toward `RESOURCES_MAX` once for each member that it stands for.
+- A resource that is not certain to exist causes no lookup, and the error of a secret lookup does not show its value.
 """
 
 from __future__ import annotations

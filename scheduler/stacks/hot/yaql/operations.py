@@ -1,7 +1,13 @@
 """The operators and functions of the YAQL subset.
 
-Each takes the meter first. The interpreter has paid for reading its arguments, and an operation pays before it builds
-something larger than those. As in YAQL, a boolean is no number, and nothing is converted unless the expression says so.
+Problem: a short expression, such as a `range` or a `replace`, can build a huge value. And Python's operators take types
+that YAQL's refuse.
+
+Idea: each operation takes the meter first. The interpreter has paid for reading its arguments, and an operation pays
+before it builds something larger than those. Operations check their arguments' types, and raise `WrongType`. As in YAQL,
+a boolean is no number, and nothing is converted unless the expression says so.
+
+Invariant: no operation changes its arguments.
 """
 
 from __future__ import annotations

@@ -1,7 +1,15 @@
 """Servers.
 
-A rebuild is sent only while the idle server has another image or other user data than is wanted. So a repeated update
-does not erase the root disk again, and neither does a new name for the same image.
+Problem: any step may be repeated, but a rebuild erases the root disk. And a replacement may need the volumes, ports and
+addresses that the old server still has.
+
+Idea: an update waits until the server is idle, and compares it with what is wanted. `release` gives up what a replacement
+names, and `reclaim` takes it back. Disks are in `server_disks.py`, and NICs in `server_nics.py`.
+
+Invariants:
+- A rebuild is sent only while the idle server has another image or other user data than is wanted. So a repeated update
+  does not erase the root disk again, and neither does a new name for the same image.
+- A creation saves the ids of the existing volumes that it borrows before it builds the server, so undoing it keeps them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,14 @@
 """The steps that servers and volumes share.
 
-A step may be repeated while its task from the first time still runs. So each waits until its server or volume is idle,
-compares it with what is wanted, and sends a request only for a difference.
+Problem: a step may be repeated while its task from the first time still runs.
+
+Idea: a step waits until its server or volume is idle, compares it with what is wanted, and sends a request only for a
+difference. A backup's id comes from the operation and a saved count of attempts, so a repeated step names the same
+backup.
+
+Invariants:
+- `detach` leaves alone a volume that it finds on another server.
+- `back_up` returns only once this operation's backup is available. An older backup does not count.
 """
 
 from __future__ import annotations

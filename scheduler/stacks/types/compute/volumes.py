@@ -1,7 +1,15 @@
 """Volumes.
 
-Some changes need a detached volume. The step saves the `holder` before it detaches, so the server gets its volume back
-after a crash or a failure too.
+Problem: some changes need a detached volume: a new type, and in some pools a larger size. The update can fail, or the
+controller can die, while the server lacks its disk.
+
+Idea: the step saves the server as `holder` before it detaches. An update ends by attaching the volume to the saved
+holder, so the server gets its volume back after a crash or a failure too.
+
+Invariants:
+- A volume never shrinks. A template that lowers the size below the volume's is refused, and a rollback leaves it larger.
+- A deletion does not take the volume's snapshots along. With the policy `Snapshot`, a volume with data is backed up
+  first.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """Texts for a server's user data: scripts, cloud-config, and MIME messages that join several of them.
 
-A config's reference is its id. It saves its text as the data key `config`, where servers and other configs read it.
-Every change replaces a config, so whatever refers to it sees a change too.
+Problem: a server or a message gets only a config's reference, but needs its text, and must notice when that changes.
+
+Idea: a config's reference is its id. It saves its text as the data key `config`, where servers and other configs read it.
+
+Invariants:
+- Every change replaces a config, so whatever refers to it sees a change too.
+- The parts of a message have at most `MESSAGE_BYTES_MAX` together, however messages include each other.
 """
 
 from __future__ import annotations

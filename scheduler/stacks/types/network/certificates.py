@@ -1,7 +1,13 @@
 """Barbican's types, by which a template brings the certificate of a listener, and secrets for its applications.
 
-The key manager stores only whole certificates with their keys. Any other secret stays sealed in its stack, where
-`scheduler.service.stack.secrets` reads it for the API. A certificate's container joins its parts.
+Problem: a template may give any secret, or a certificate in parts. The key manager stores only whole certificates with
+their keys.
+
+Idea: each secret is saved, sealed, in its stack, where `scheduler.service.stack.secrets` reads it for the API. A whole
+certificate also goes to the key manager, under the resource's id. A certificate's container joins its parts, and stores
+the whole there. A generic container exists only in the stack.
+
+Invariant: a secret that has expired is neither created nor joined into a certificate.
 """
 
 from __future__ import annotations

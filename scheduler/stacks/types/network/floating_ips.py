@@ -1,4 +1,13 @@
-"""Floating IPs and their associations, in Neutron's form and in Nova's older one."""
+"""Floating IPs and their associations, in Neutron's form and in Nova's older one.
+
+Problem: an association has no record of its own. Its floating IP may have led to the same target before, or may lead
+elsewhere by the time the association is deleted.
+
+Idea: an association saves its floating IP, and as `own` the targets that it sets, before it sends the request. During a
+move, `own` can have both the old target and the new one, so an interrupted step still knows what to undo.
+
+Invariant: deleting an association disassociates the floating IP only if it is found to lead to a target in `own`.
+"""
 
 from __future__ import annotations
 

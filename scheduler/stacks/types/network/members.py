@@ -1,7 +1,11 @@
 """The members of pools, and their health monitors.
 
-A member is first disabled. Once its host has confirmed that, open requests get DRAIN_S to end. Counting them was rejected:
-HAProxy's old worker serves them, and hosts report only the new one.
+Problem: a member that leaves its pool may still be serving requests.
+
+Idea: a deletion first disables the member. Once its host has confirmed that, open requests get `DRAIN_S` to end. Then the
+member is removed. Only a member whose replacement takes its address and port in the same pool is removed at once.
+
+Rejected: counting the open requests. HAProxy's old worker serves them, and hosts report only the new one.
 """
 
 from __future__ import annotations

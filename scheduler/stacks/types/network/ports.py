@@ -1,7 +1,14 @@
 """Ports.
 
-A port keeps its addresses while a server or a floating IP uses it. So to change or give up its addresses, it notes its
-users, leaves them, and returns to them afterwards.
+Problem: a port keeps its addresses while a server or a floating IP uses it. But an update may change them, and a
+replacement may ask for them.
+
+Idea: to change or give up its addresses, a port notes its users and leaves them. It returns to them after the change,
+also if the cloud refuses that, and when it is restored. A port has its MAC for life, so it is deleted first if its
+replacement asks for that.
+
+Invariant: the users are saved before the port leaves any, and a repeated step does not overwrite them. They are forgotten
+only once the port has returned to those that still exist.
 """
 
 from __future__ import annotations

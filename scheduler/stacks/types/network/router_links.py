@@ -1,6 +1,14 @@
 """The links of routers: gateways, interfaces and routes.
 
-A link has no id of its own. So it saves what it is about to add, and removes only that.
+Problem: a link has no id of its own. An equal one may have been there before, or may belong to the link's replacement.
+
+Idea: a link saves what it is about to add, and removes only that. Once it is removed, it gives up that claim, so a second
+deletion leaves its replacement alone.
+
+Invariants:
+- A gateway that the router had before is not removed. A port or a route that it has from elsewhere is refused.
+- An interface that makes way for its replacement first saves the floating IPs and routes that lead into its subnet, as
+  `aside`. The next interface puts back those that fit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Routers. A router VM does one task at a time, and takes a NIC only once its guest runs."""
+"""Routers.
+
+Problem: a router VM does one task at a time, and takes a NIC only once its guest runs. But the router and its links in
+`router_links.py` are separate resources, and their steps may be repeated.
+
+Idea: a change of a gateway or an interface first waits in `idle_router`. `set_gateway` then sends a request only for a
+difference. A VM gives up its old gateway before it takes a new one.
+
+Invariant: a router is deleted only if nothing uses it. To make way for its replacement, it gives up only its gateway.
+"""
 
 from __future__ import annotations
 
