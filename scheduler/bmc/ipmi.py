@@ -1,10 +1,15 @@
-"""IPMI 2.0 over the network, by ipmitool. The password goes into its environment, which other users cannot read.
+"""IPMI 2.0 over the network, by ipmitool.
 
-Boot options and the GUID go as raw requests (IPMI 2.0, sections 28.12, 28.13 and 22.14), whose answers are bytes. The text
-that ipmitool prints for them is meant for people, and differs between its versions.
+Problem: BMCs differ in the logins that they accept, and they lock users out. The text that ipmitool prints for boot
+options and the GUID is meant for people, and differs between its versions.
 
-A session asks for the level OPERATOR, which is enough by the specification (appendix G), and leaves the cipher suite to
-ipmitool. Either changes only when the BMC refuses it. A wrong password is never tried twice, because BMCs lock users out.
+Idea: those go as raw requests (IPMI 2.0, sections 28.12, 28.13 and 22.14), whose answers are bytes. A session asks for
+the level OPERATOR, which is enough by the specification (appendix G), and leaves the cipher suite to ipmitool. Either
+changes only when the BMC refuses it.
+
+Invariants:
+- The password goes into ipmitool's environment, which other users cannot read.
+- A command never tries a wrong password twice, and never changes a cipher suite that the URL names.
 """
 
 from __future__ import annotations

@@ -1,10 +1,15 @@
 """All replica sets, as the hosts' listings show them, and the work that they need. Pure.
 
-A listing can be out of date, and a record can be on one copy only. So the catalog only proposes: each change is checked
-again under an epoch, and a copy is removed only by `may_remove`.
+Problem: each host lists only its own copies. A listing can be out of date, and a record can be on one copy only.
 
-A catalog is made from the one before. Only the sets whose copies or writers have changed are judged anew, unless other hosts
-or stores answer than before.
+Idea: the catalog only proposes. Each change is checked again under an epoch, and a disk's copy is removed only by
+`may_remove`. A catalog is made from the one before. Only the sets whose copies or writers have changed are judged anew,
+unless other hosts or stores answer than before.
+
+Invariants:
+- `find` never says that a disk is missing while too few stores answer to be sure. It raises instead.
+- `find` returns no disk whose set lacks a majority.
+- Where several sets have a disk's id, the same listings always give the same set. A finished disk goes first.
 """
 
 from __future__ import annotations

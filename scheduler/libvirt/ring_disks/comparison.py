@@ -1,6 +1,15 @@
 """Comparing one page of several copies, and planning what each must change. Pure.
 
-`verdict` decides each block. This turns the verdicts into ranges to copy, checksums to store and sectors to mark as lost.
+Problem: copies differ after a crash, while one catches up, and where a drive has damaged a block. A wrong correction
+would overwrite the last good content.
+
+Idea: `verdict` decides each block. This turns the verdicts into ranges to copy, checksums to store and sectors to mark
+as lost.
+
+Invariants:
+- A block is copied only from a copy whose data matches the verdict, and only to a copy in `changing`.
+- A lost block is only listed. So is a contested block in a scrub.
+- Only an election overwrites a contested block of a current copy.
 """
 
 from __future__ import annotations

@@ -1,6 +1,16 @@
 """Copies in a real storage directory: `ring/ID/` has the header, the stamps, and the data, map and checksums of each layer.
 
-Data goes through the page cache, and a flush is `fdatasync`.
+Problem: a directory can be unmounted, restored or swapped under a running host. Its copies must then look neither empty
+nor current.
+
+Idea: data goes through the page cache, and a flush is `fdatasync`. A directory is known by its label, a copy's files by
+their inodes, and a restore by the time of change of a marker file. loading.py judges what that shows.
+
+Invariants:
+- `check` raises unless the directory has this store's label.
+- `sync` raises ESTALE if the path no longer leads to the file that was written.
+- The copies on a drive lose their vote if the host remembers another drive in its place.
+- A copy's folder is renamed durably before it is deleted. So a crash leaves it whole, or gone.
 """
 
 from __future__ import annotations

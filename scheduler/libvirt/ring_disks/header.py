@@ -1,8 +1,14 @@
 """A copy's header: its promise, its epoch and the record.
 
-It is stored twice, in place, one file after the other. So a torn write leaves one good file, a damaged file does not bring
-back an older promise, and a full file system can still take a tombstone. A damaged file is written first, so that the last
-good one is never at risk.
+Problem: a copy must keep its promise through a torn write or a damaged file. And a full file system must still take a
+tombstone.
+
+Idea: the header is stored twice, with a checksum, in place, in files that are padded to reserve room.
+
+Invariants:
+- One file is synced before the other is written. So a torn write leaves one good file.
+- A damaged file is written first, so that the last good one is never at risk.
+- `save` and `load` leave a header equal and synced in both files. So a damaged file does not bring back an older promise.
 """
 
 from __future__ import annotations

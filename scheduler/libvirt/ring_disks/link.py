@@ -1,7 +1,13 @@
 """A writer's connection to one copy.
 
-A copy answers requests in their order. So a link keeps a queue with one waiter for each request, and each reply goes to the
-oldest. A link that has failed stays failed; the next election makes new ones.
+Problem: a writer has many requests in flight at each copy. Sending must not wait, and each reply must find its request.
+
+Idea: a copy answers requests in their order. So a link keeps a queue with one waiter for each request, and each reply
+goes to the oldest.
+
+Invariants:
+- A link that has failed stays failed; the next election makes new ones.
+- Every `Answer` ends with its reply or with the link's failure. A link has no timeout; links.py fails the silent ones.
 """
 
 from __future__ import annotations

@@ -1,6 +1,14 @@
 """A writer's links in one epoch, and the rule by which it gives up a copy that does not answer.
 
-Time decides only who is dropped, never what is safe. Silence is counted in ticks, so a writer that was frozen blames nobody.
+Problem: one silent copy must not stall a guest for long. But a slow copy that the majority needs must get through.
+
+Idea: a copy gets LAG_S_MAX while the others are a majority. Otherwise it gets a longer timeout, which doubles each time
+that it runs out, up to a limit. A copy that has failed is left out for a while, unless an election needs it.
+
+Invariants:
+- Time decides only who is dropped, never what is safe.
+- Silence is counted in ticks, so a writer that was frozen blames nobody.
+- A copy that refuses because it obeys another writer is not left out for that.
 """
 
 from __future__ import annotations

@@ -1,7 +1,13 @@
 """Reading a copy from its files, and deciding whether they are still the ones that joined its epoch.
 
-A copy that was restored or truncated may have forgotten promises and flushed writes. It then has no vote, and all its
-stamps are unknown. Its checksums stay valid where they are whole, so that its damage is still seen as such.
+Problem: a copy that was restored or truncated may have forgotten promises and flushed writes, and still look sound.
+
+Idea: the header has the identity of the files, and the stamps say which files must exist and how long they must be.
+
+Invariants:
+- A copy that fails either test has no vote, and all its stamps are unknown.
+- Its checksums stay valid where they are whole, so that its damage is still seen as such.
+- A truncation is noted durably in the header before the files are grown again. So a crash can't hide it.
 """
 
 from __future__ import annotations

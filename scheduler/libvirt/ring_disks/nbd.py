@@ -1,8 +1,17 @@
 """The NBD server through which QEMU and tools reach a disk.
 
-It offers the fixed newstyle handshake, flush, FUA, trim, zeroing, and `base:allocation` with structured replies. Requests
-are answered in any order. While the ring is full, a guest's writes wait aside, so that its other requests go on.
+Problem: a guest must outlast a writer that ends and a ring that is full, and should see no I/O error from either.
 
+Idea: requests are answered in any order. If the writer ends, the connection is closed, and the client repeats its
+requests on a new one. While the ring is full, a guest's writes wait aside, up to a limit, so that its other requests go
+on.
+
+Invariants:
+- A request that had to wait is submitted only if its client is still there. So it can't overtake a successor's writes.
+- Writes that wait for room keep their order, and later writes queue behind them. Trims and zeroing do not.
+- A request that `fail_requests` has answered gets no second reply.
+
+It offers the fixed newstyle handshake, flush, FUA, trim, zeroing, and `base:allocation` with structured replies.
 Source: the NBD project's proto.md.
 """
 

@@ -1,8 +1,13 @@
 """The disk services' connections to each other, at one port.
 
-A connection for a copy begins with one byte that says so. Then both kinds go on as the agents' do: TLS where the nodes have
-certificates, and proof of the cluster key. After that a copy's connection gets a thread, which blocks on the socket and on
-the disk in turn. So a slow disk holds up neither the event loop nor other disks, and a request wakes one thread.
+Problem: the port carries both calls and the requests to copies. A slow disk must hold up neither the event loop nor other
+disks.
+
+Idea: a connection for a copy begins with one byte that says so. Then both kinds go on as the agents' do: TLS where the
+nodes have certificates, and proof of the cluster key. After that a copy's connection gets a thread, which blocks on the
+socket and on the disk in turn. So a request wakes one thread. A host reaches its own copies through a socket pair.
+
+Invariant: a connection from the network gets a thread only after it has proved the cluster key.
 """
 
 from __future__ import annotations

@@ -1,6 +1,15 @@
 """One host among the others: its stores, the catalog as it sees it, and the writers that it runs.
 
-The machine is an argument, so the simulator runs this and everything above it but the sockets.
+Problem: each host must know the copies of all hosts. They change often, and few of them at a time.
+
+Idea: a change only marks the listing and the catalog as out of date; they are made when next read. Listings have
+generations, so a peer gets just the copies that have changed. The machine is an argument, so the simulator runs this and
+everything above it but the sockets.
+
+Invariants:
+- `opened` has at most one writer for each set. An error in one writer ends no other.
+- Within one `run`, a listing that has changed has a higher generation.
+- The listing names no silent host as a copy's writer.
 """
 
 from __future__ import annotations

@@ -1,7 +1,14 @@
 """Following the listings of the other hosts.
 
-Each host keeps one call open at every other, which returns when that one's listing changes. Meanwhile it gets heartbeats.
-So the same call keeps the catalog up to date, and shows which hosts are silent.
+Problem: a host must learn soon of a change or a failure elsewhere. But it must not blame others when it is overloaded.
+
+Idea: each host keeps one call open at every other, which returns when that one's listing changes. Meanwhile it gets
+heartbeats. So the same call keeps the catalog up to date, and shows which hosts are silent. The end of a silence is
+counted in ticks of the event loop, and slow ticks add at most OVERLOAD_S_MAX.
+
+Invariants:
+- A silent peer has no listing.
+- A listing never replaces a newer one of the same run, and one that names another host is never taken.
 """
 
 from __future__ import annotations

@@ -1,6 +1,15 @@
 """The disk service's process: its three sockets, its stored configuration, and its start and end.
 
-It can be killed at any moment. Its guests then pause, and go on when it is back.
+Problem: it can be killed at any moment. Its guests then pause, and go on when it is back. But a planned stop should cost
+no full backup, no comparison of copies, and no restart of its servers elsewhere.
+
+Idea: it starts from its stored configuration, without the agent. The writers run in a shielded nursery, so that they
+outlast the cancellation. An orderly end releases the write locks, tells the peers, gives their writers a moment to leave,
+closes the copies' connections, and stores the stamps. Each of these steps has a time limit.
+
+Invariants:
+- Only one disk service runs in a folder.
+- An NBD client opens a disk only by a name that is signed with the cluster key.
 """
 
 from __future__ import annotations

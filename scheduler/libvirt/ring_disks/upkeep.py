@@ -1,6 +1,14 @@
 """What a host does for the ring unasked: it repairs, scrubs, merges, closes idle writers and removes old copies.
 
-Any host may do this for a set that has no writer. To avoid contests, the holder does, or else the first current member.
+Problem: a set without a writer needs this work too. Any host may do it, but hosts that all tried would contest the set.
+
+Idea: each host picks the responsible one from its catalog: the holder if that answers, or else the first host with a
+current copy. Attempts that don't help come ever more seldom.
+
+Invariants:
+- It opens a writer only for a set that has a majority and no writer, as far as the catalog shows.
+- A copy is removed only if `may_remove` allows it, or if a failed creation has left it without data for long.
+- A tombstone is checked again by fresh listings before it is removed.
 """
 
 from __future__ import annotations

@@ -2,7 +2,14 @@
 
     python -m scheduler.metal.image.build FOLDER [PACKAGE]
 
-The files appear only when all are complete, and the manifest last.
+Problem: a build can be interrupted, and its folder may have the files of an earlier one.
+
+Idea: all is made in a scratch folder of the cache, and then moved. The next build removes what an interrupted one left.
+
+Invariants:
+- The files appear only when all are complete.
+- The old manifest goes first, and the new one comes last. So a manifest never describes a mix of two builds.
+- A lock on the cache lets one build run at a time.
 """
 
 from __future__ import annotations

@@ -1,12 +1,14 @@
 """The node's system: a raw disk image in Zstandard, which the installer streams and then grows.
 
-Unpacking an archive would make the new machine create 30,000 files. An image is one sequential write.
+Problem: unpacking an archive would make the new machine create 30,000 files.
+
+Idea: an image is one sequential write. It boots with a BIOS and with UEFI.
 
     partition 1    1 MiB   GRUB's core for a BIOS
     partition 2  126 MiB   the EFI system partition, FAT16
     partition 3            the root file system, only a little larger than its files
 
-It has nothing that belongs to one machine or one cluster, and nothing of the machine that has built it.
+Invariant: it has nothing that belongs to one machine or one cluster, and nothing of the machine that has built it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,14 @@
-"""The connection to the cluster's boot servers. Any of them will do, so each failure moves on to the next.
+"""The connection to the cluster's boot servers.
 
-A server is trusted if the cluster's CA has signed its certificate. Its name is not checked, because all nodes are equal.
-Dates are not checked, because a new machine's clock may be wrong by years.
+Problem: a server can fail in the middle of a long download, and a new machine's clock may be wrong by years.
+
+Idea: any server will do, so each failure moves on to the next. A download goes on there at the same byte. It gives up
+when all servers refuse it in a row, or when one read still fails after ten minutes.
+
+Invariants:
+- A server is trusted only if the cluster's CA has signed its certificate. Its name is not checked, because all nodes are
+  equal. Dates are not checked, because of the clock.
+- A server that ignores `Range` counts as failed. So a download never starts over unnoticed.
 """
 
 from __future__ import annotations

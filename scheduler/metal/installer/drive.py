@@ -1,6 +1,12 @@
-"""A disk that is open for writing. All that is written is read back and compared.
+"""A disk that is open for writing.
 
-It bypasses the page cache. So memory stays bounded, progress is true, and the comparison is with what the disk returns.
+Problem: a bad disk can accept a write and return something else. The page cache would hide that.
+
+Idea: bypass the page cache. So memory stays bounded, progress is true, and the comparison is with what the disk returns.
+
+Invariants:
+- All data that is written is read back and compared. Of a zeroed range, `zero` checks only the beginning.
+- `opened` leaves the disk read-only in the kernel, also after an error. A block that ends well has synced it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,15 @@
-"""An image's partition table, fitted to a larger disk. It works on bytes, so all is planned before the disk is written.
+"""An image's partition table, fitted to a larger disk.
 
-The layouts of MBR and GPT are those of the UEFI specification, chapter 5.
+Problem: an image's table ends where the image does. On the disk, a GPT's backup belongs at the end, and a config drive
+needs a partition. A table that does not fit must be found out before the disk is written.
+
+Idea: it works on bytes, so all is planned first. The layouts of MBR and GPT are those of the UEFI specification, chapter
+5.
+
+Invariants:
+- A GPT with a wrong checksum is refused.
+- An added partition lies behind the image, and before those that were added earlier.
+- `sectors` puts a GPT's backup first, and the boot sector last.
 """
 
 from __future__ import annotations

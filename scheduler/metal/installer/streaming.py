@@ -1,7 +1,15 @@
 """Streams an image from the cluster to a disk, in a few buffers of memory.
 
-Receiving, hashing and writing run in three threads, so the slowest of them sets the rate. All three spend their time in C
-or in the kernel, without Python's lock. The disk's head is kept back: a half-written disk must not boot.
+Problem: an image can be larger than the memory. So it is written before its MD5 is known, and a half-written disk must
+not boot.
+
+Idea: receiving, hashing and writing run in three threads, so the slowest of them sets the rate. All three spend their
+time in C or in the kernel, without Python's lock. Long runs of zeros are zeroed, not written.
+
+Invariants:
+- `feed` never writes the disk's head. It is kept back for the caller.
+- A download ends without an error only if its MD5 is right.
+- A buffer is filled again only after all its consumers are done with it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """What the actions on a machine share: its records, and the orders to its installer.
 
-Silence is measured by this controller's own timer, from when it began to wait. So neither a wrong clock nor the time
-without a controller counts against an installer.
+Problem: a stage can be repeated, aborted, or taken over by another controller, while its installer works on.
+
+Invariants:
+- `commit` and `give_order` change nothing unless the task is still this controller's, and is not aborted.
+- An order has the same id on every attempt.
+- Silence is measured by this controller's own timer, from when it began to wait. So neither a wrong clock nor the time
+  without a controller counts against an installer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,15 @@
-"""The stage that writes a machine's disks: it checks them against the fresh inventory, gives the order, and follows it."""
+"""The stage that writes a machine's disks: it checks them against the fresh inventory, gives the order, and follows it.
+
+Problem: writing destroys data. The disks and the cluster may have changed since the request, and the stage may be
+repeated.
+
+Invariants:
+- The task claims the machine's mark before it gives the order. An order that was given already is only followed.
+- The disks are recorded as written in the transaction that gives the order. That is undone only if the installer reports
+  a failure that has touched nothing.
+- A node gets no image and is not erased. A node that is running is not installed again.
+- A host's old system is not overwritten while it may have the last copy of a disk on the ring.
+"""
 
 from __future__ import annotations
 
