@@ -21,7 +21,6 @@ RESPELLED = {
     "proxy.access.policy_language": {"Kind": "PolicyKind"},
     "proxy.audit.log": {"Entry": "AuditEntry"},
     "proxy.identity.ldap": {"Entry": "LdapEntry"},
-
     "proxy.monitoring.health.verdict": {"Verdict": "HealthVerdict"},
     "proxy.monitoring.health.watch": {"LOOK_S": "POLL_S", "look": "poll"},
     "proxy.removal.deleted_accounts": {"grave": "deleted"},

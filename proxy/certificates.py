@@ -72,7 +72,7 @@ def https(certificate: ServerCertificate, plain_networks: Sequence[str]) -> Tls:
 
 
 def https_with_context(context: ssl.SSLContext, plain_networks: Sequence[str]) -> Tls:
-    """Like `https`, for a context that holds the certificate."""
+    """Serve TLS like `https`, with a context that holds the certificate."""
     networks = parse_networks(plain_networks)
     return Tls(
         begin=lambda connected, received: TlsTransport(connected, context, None, received),
@@ -81,7 +81,7 @@ def https_with_context(context: ssl.SSLContext, plain_networks: Sequence[str]) -
 
 
 def https_only(certificate: x509.Certificate, key: bytes) -> Tls:
-    """Like `https`, for a certificate that this process has made, and without plain HTTP."""
+    """Serve TLS like `https`, with a certificate that this process has made, and without plain HTTP."""
     return https_with_context(_context([certificate], key, Path(_subject(certificate))), ())
 
 

@@ -95,7 +95,7 @@ class LdapServer:
     def look_up_each(
         self, names: list[str], groups: Collection[str] | None
     ) -> tuple[dict[str, LdapEntry | None], list[Exception]]:
-        """As `look_up`, but a user whose search fails is only left out. Also returns these failures."""
+        """Look the users up like `look_up`, but only leave out one whose search fails. Also returns these failures."""
         entries: dict[str, LdapEntry | None] = {}
         failures: list[Exception] = []
         with self._connect(self.bind_dn, self.bind_password) as connection:

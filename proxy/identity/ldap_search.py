@@ -78,7 +78,7 @@ def values(found: Any, attribute: str) -> list[str]:
 
 
 def dn_key(dn: str) -> DnKey:
-    """Without differences of case, escapes and spaces around commas. Empty if it is no DN."""
+    """Return a DN without differences of case, escapes and spaces around commas. Empty if it is no DN."""
     return tuple((name.lower(), _unescaped(value).lower(), after) for name, value, after in _parts(dn))
 
 

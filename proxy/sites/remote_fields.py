@@ -64,7 +64,7 @@ def parse_certificates(text: str, origin: str) -> str:
 
 
 def parse_keys(access_key: str, secret_key: str) -> tuple[str, str]:
-    """Both keys, without surrounding space."""
+    """Check both keys, and return them without surrounding space."""
     keys = access_key.strip(), secret_key.strip()
     for field, key in zip(("access_key", "secret_key"), keys, strict=True):
         if not (key.isprintable() and 0 < len(key) <= KEY_CHARS_MAX):

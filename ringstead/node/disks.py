@@ -30,7 +30,7 @@ _FOR_A_TRIAL: Final = "for a trial, add --allow-folders"
 
 
 def check_mount(path: Path, others: Sequence[Path], mounts: Sequence[Mount], *, allow_folders: bool) -> None:
-    """Raises UsageError unless `path` is a local disk that none of `others` is on. Pure; paths are resolved."""
+    """Check that `path` is a local disk that none of `others` is on. Raises UsageError. Pure; paths are resolved."""
     mount = mount_of(path, mounts)
     if mount.kind.partition(".")[0] in _NETWORK:
         raise UsageError(
@@ -51,7 +51,7 @@ def check_mount(path: Path, others: Sequence[Path], mounts: Sequence[Mount], *, 
 
 
 def check_disks(paths: Sequence[Path], in_use: Sequence[Path], *, allow_folders: bool, keeps: bool = False) -> None:
-    """Raises UsageError unless all of `paths` (resolved) can become devices beside those `in_use`.
+    """Check that all of `paths` (resolved) can become devices beside those `in_use`. Raises UsageError.
 
     With `keeps`, they may be devices already.
     """

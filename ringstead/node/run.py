@@ -103,7 +103,7 @@ def has_address(address: str) -> bool:
 
 
 def check_address(node: Node) -> None:
-    """Raises RingsteadError if the node's address is gone, or a change of it was interrupted."""
+    """Check that the node still has its address, and that no change of it was interrupted. Raises RingsteadError."""
     address, own = node.member.place.address, {disk.id for disk in node.member.disks}
     with suppress(ConfigError):  # the services say what is wrong with a ring
         disks = load_ring(node.directory.ring_file).disks
@@ -121,7 +121,7 @@ def check_address(node: Node) -> None:
 
 
 def check_port(address: str, port: int, option: str) -> None:
-    """Raises ClusterBusy unless this machine can listen there. `option` is what changes the port."""
+    """Check that this machine can listen there. Raises ClusterBusy. `option` is what changes the port."""
     try:
         free = is_port_free(address, port)
     except OSError as error:
@@ -133,14 +133,14 @@ def check_port(address: str, port: int, option: str) -> None:
 
 
 def check_compute_port(place: Place) -> None:
-    """Raises RingsteadError unless a host's agent can listen there."""
+    """Check that a host's agent can listen there. Raises RingsteadError."""
     if (port := compute_port(place.port)) > 65535:
         raise ConfigError(f"a host needs the port {port}, which does not exist; it needs a lower --node-port")
     check_port(place.address, port, "--node-port")
 
 
 def check_ring_port(settings: NodeSettings, place: Place) -> None:
-    """Raises RingsteadError unless a host's disk service can listen."""
+    """Check that a host's disk service can listen. Raises RingsteadError."""
     if not (address := settings.compute(listen=compute_address(place)).ring_address):
         return
     host, port = split_port(address)

@@ -41,7 +41,7 @@ _HOSTNAME: Final = re.compile(r"(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63}){
 
 
 def check_hostnames(names: tuple[str, ...]) -> None:
-    """Raises ValueError for what a certificate can't name."""
+    """Refuse what a certificate can't name. Raises ValueError."""
     for name in names:
         try:
             _HOSTNAME.fullmatch(name) or ipaddress.ip_address(name)
@@ -97,7 +97,7 @@ class NodeSettings:
         return self.service(ComputeConfig, data_dir=folder, network_socket=NETWORK_SOCKET, **assigned)
 
     def check_certificate(self) -> None:
-        """Raises ConfigError if the operator's own certificate for HTTPS can't be loaded."""
+        """Check that the operator's own certificate for HTTPS can be loaded. Raises ConfigError."""
         from proxy.certificates import CertificateError, load_certificate
 
         proxy = self.service(ProxyConfig)

@@ -319,7 +319,7 @@ class ApiConfig(ServiceConfig):
 
 
 def check_agent_address(address: str) -> None:
-    """Raises ValueError for what is no IP:PORT."""
+    """Refuse what is no IP:PORT. Raises ValueError."""
     found = re.fullmatch(r"[\w.:\[\]-]+:([0-9]{1,5})", address)
     if address and not (found and 1 <= int(found[1]) <= 65535):
         raise ValueError(f"{address!r} is not an address; write it like 192.0.2.11:6300")
@@ -332,7 +332,7 @@ def split_port(address: str) -> tuple[str, int]:
 
 
 def check_ring_address(address: str) -> None:
-    """Raises ValueError unless other hosts can connect to this IP:PORT."""
+    """Check that other hosts can connect to this IP:PORT. Raises ValueError."""
     try:
         check_agent_address(address)
         usable = not address or not ip_address(split_port(address)[0]).is_unspecified
@@ -343,7 +343,7 @@ def check_ring_address(address: str) -> None:
 
 
 def check_bridges(names: tuple[str, ...]) -> None:
-    """Raises ValueError for a name that Linux would refuse."""
+    """Refuse a name that Linux would refuse. Raises ValueError."""
     for name in names:
         if name != USER_NETWORK and not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", name):
             raise ValueError(f"{name!r} is not a bridge name; write it like br0")
@@ -442,7 +442,7 @@ class ComputeConfig(ServiceConfig):
         return self.data_dir / "ring-nbd.sock"
 
     def check_nbd_socket(self) -> None:
-        """Raises ConfigError if QEMU could not connect to it."""
+        """Check that QEMU could connect to the disk service's socket. Raises ConfigError."""
         if (excess := len(bytes(self.nbd_socket)) - _SOCKET_PATH_BYTES_MAX) > 0:
             raise ConfigError(
                 f"the path {self.data_dir} is too long for a socket; shorten compute.data_dir by {excess} bytes"

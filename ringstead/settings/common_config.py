@@ -41,7 +41,7 @@ def setting(
 
 
 def check_public_url(url: str) -> None:
-    """Raises ValueError for what is no scheme and host."""
+    """Refuse what is no scheme and host. Raises ValueError."""
     if url and not _PUBLIC_URL.fullmatch(url):
         raise ValueError(f"{url!r} is not an address; write it like https://store.example.com, without a path")
 

@@ -21,14 +21,14 @@ from ringstead.settings.common_config import (
 
 
 def check_issuers(urls: tuple[str, ...]) -> None:
-    """Raises ValueError for what is no issuer's URL."""
+    """Refuse what is no issuer's URL. Raises ValueError."""
     for url in urls:
         if not re.fullmatch(r"https?://[\w.:\[\]-]+(/[^\s?#]*)?", url):
             raise ValueError(f"{url!r} is not an issuer; write it like https://login.example.com/realms/main")
 
 
 def check_collector(url: str) -> None:
-    """Raises ValueError for what is no URL of a collector."""
+    """Refuse what is no URL of a collector. Raises ValueError."""
     if url and not re.fullmatch(r"https?://[\w.:\[\]-]+(/[^\s?#]*)?", url):
         raise ValueError("write the collector's address like http://127.0.0.1:4318, without a password or query")
 

@@ -36,8 +36,11 @@ if TYPE_CHECKING:
 
 
 class CreateBackup(InProject["BackupWork", "BackupWorkJson"], action="backup.create"):
-    """Of a server with its volumes, or of one volume. `name` may be empty. `full` reads whole disks; for `lock_s` nobody can
-    delete it."""
+    """Back up a server with its volumes, or one volume.
+
+    `name` may be empty. `full` reads whole disks; for `lock_s` nobody can
+    delete it.
+    """
 
     server: str = ""
     volume: str = ""
@@ -139,7 +142,7 @@ class RestoreIntoVolume(InProject["VolumeWork", "VolumeWorkJson"], action="backu
 
 
 class CreateSchedule(InProject["ScheduleDetails", "OneScheduleJson"], action="backup-schedule.create"):
-    """Its first backups begin at once."""
+    """Create a schedule of backups. Its first backups begin at once."""
 
     settings: ScheduleSettings
     id: str = field(default="", kw_only=True)
@@ -158,7 +161,7 @@ class ListSchedules(Request["tuple[ScheduleDetails, ...]", "ScheduleListJson"], 
 
 
 class DeleteSchedule(InProject["ScheduleDetails"], action="backup-schedule.delete"):
-    """Its backups stay until somebody deletes them."""
+    """Delete a schedule. Its backups stay until somebody deletes them."""
 
 
 class BackUpVolume(InProject["VolumeBackup"], action="volume.back-up"):

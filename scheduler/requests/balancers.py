@@ -64,7 +64,10 @@ class UpdateBalancer(InProject["BalancerRecord", AnswerJson["BalancerRecordJson"
 
 
 class DeleteBalancer(InProject["BalancerRecord", AnswerJson["BalancerRecordJson"]], action="load-balancer.delete"):
-    """With its parts, unless `cascade` is off. Its floating address and certificates stay with the project."""
+    """Delete a load balancer, with its parts unless `cascade` is off.
+
+    Its floating address and certificates stay with the project.
+    """
 
     cascade: bool = True
 
@@ -84,7 +87,7 @@ class UpdateListener(InProject[str], action="load-balancer.listener-update"):
 
 
 class RemoveListener(InProject[str], action="load-balancer.listener-remove"):
-    """With `with_pool`, its pool goes too, unless another listener uses it."""
+    """Remove a listener. With `with_pool`, its pool goes too, unless another listener uses it."""
 
     listener: str
     with_pool: bool = False
@@ -160,7 +163,7 @@ class UpdateMember(InProject[str], action="load-balancer.member-update"):
 
 
 class RemoveMember(InProject[str], action="load-balancer.member-remove"):
-    """Without `member_pool`, it is looked for in all pools."""
+    """Remove a member. Without `member_pool`, it is looked for in all pools."""
 
     member: str
     member_pool: str = ""

@@ -67,7 +67,7 @@ class ShowUserData(InProject[bytes], action="server.user-data", reads=True):
 
 
 class ShowEncryptedPassword(InProject[str], action="server.password", reads=True):
-    """Its password for the holder of its first RSA key: PKCS #1 v1.5 in Base64, which Nova's clients decrypt.
+    """Show a server's password for the holder of its first RSA key: PKCS #1 v1.5 in Base64, which Nova's clients decrypt.
 
     Empty if the server has no password or no such key.
     """

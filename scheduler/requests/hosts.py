@@ -56,7 +56,7 @@ class DisableHost(Request["SwitchedHost", "SwitchedHostJson"], action="host.disa
 
 
 class EnableHost(Request["SwitchedHost", "SwitchedHostJson"], action="host.enable"):
-    """It takes servers again. If it is being emptied, that is called off; moves that have begun go on."""
+    """Let a host take servers again. If it is being emptied, that is called off; moves that have begun go on."""
 
     name: str
 

@@ -88,7 +88,10 @@ class ShowImage(Request["ImageDetails", "OneImageJson"], action="image.show"):
 
 
 class DeleteImage(Request["ImageRecord"], action="image.delete"):
-    """With its object. The record goes first: an object without a record takes room, a record without one breaks builds."""
+    """Delete an image with its object.
+
+    The record goes first: an object without a record takes room, a record without one breaks builds.
+    """
 
     name: str
     project: str = ""
@@ -151,7 +154,7 @@ class DownloadImage(Request["ImageFile"], action="image.download"):
 
 
 class ListImportMethods(Request[tuple[str, ...]], action="image.import-list"):
-    """By Glance's names. `web-download` is among them only if the operator allows some URL."""
+    """List the ways to import, by Glance's names. `web-download` is among them only if the operator allows some URL."""
 
 
 class ImportStagedImage(Request[None], action="image.import-staged"):

@@ -105,7 +105,7 @@ class ShowNetworkOffer(Request["NetworkOffer"], action="network.offer-list"):
 
 
 class UpdateNetwork(InProject["NetworkRecord", AnswerJson["NetworkRecordJson"]], action="network.update"):
-    """None stays as it is. The network keeps its name in the pools."""
+    """Change a network. None stays as it is. The network keeps its name in the pools."""
 
     new_name: str | None = None
     shared: bool | None = None
@@ -184,7 +184,7 @@ class ListSubnetPools(Request["tuple[SubnetPoolRecord, ...]"], action="subnet-po
 
 
 class UpdateSubnetPool(InProject["SubnetPoolRecord"], action="subnet-pool.update"):
-    """None stays as it is. Its subnets keep their blocks."""
+    """Change a subnet pool. None stays as it is. Its subnets keep their blocks."""
 
     new_name: str | None = None
     change: PoolSettings = deferred(lambda: PoolSettings())

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class ListPorts(Request["tuple[PortDetails, ...]", AnswerJson["list[PortJson]"]], action="port.list"):
-    """Those that match what is given; a server's in the order of its NICs.
+    """List the ports that match what is given; a server's in the order of its NICs.
 
     With `or_device`, `server_id` may also be the `device_id` that a client has given a port.
     """
@@ -57,7 +57,7 @@ class CreatePort(InProject["PortRecord"], action="port.create"):
 
 
 class UpdatePort(InProject["PortRecord", AnswerJson["PortRecordJson"]], action="port.update"):
-    """None stays as it is. An empty `qos_policy` is none. Answered once the hosts enforce the change."""
+    """Change a port. None stays as it is. An empty `qos_policy` is none. Answered once the hosts enforce the change."""
 
     new_name: str | None = None
     addresses: tuple[ports.WantedAddress, ...] | None = None
@@ -76,7 +76,7 @@ class DeletePort(InProject["PortRecord"], action="port.delete"):
 
 
 class ShowNodePorts(Request["NodePorts"], action="host.ports-show"):
-    """Only for administrators, since it names the nodes."""
+    """Show the nodes' own ports. Only for administrators, since it names the nodes."""
 
 
 class SetNodePorts(Request["NodePorts"], action="host.ports-set"):
@@ -88,7 +88,7 @@ class SetNodePorts(Request["NodePorts"], action="host.ports-set"):
 
 
 class TraceConnection(Request["Trace"], action="network.trace"):
-    """From `server` to `target`, which is `ADDRESS:PORT`, or an address alone for a ping. `protocol` is tcp by default.
+    """Trace from `server` to `target`: `ADDRESS:PORT`, or an address alone for a ping. `protocol` is tcp by default.
 
     It reads the records and sends no packet. It ends at what the caller may not see.
     """

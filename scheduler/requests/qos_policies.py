@@ -39,7 +39,7 @@ class Limit:
 
 
 class CreateQosPolicy(InProject["QosPolicyDetails", AnswerJson["QosPolicyJson"]], action="qos-policy.create"):
-    """With `any_name`, the name may be empty or in use."""
+    """Create a policy of bandwidth limits. With `any_name`, the name may be empty or in use."""
 
     limits: tuple[Limit, ...] = ()
     shared: bool = False
@@ -50,7 +50,10 @@ class CreateQosPolicy(InProject["QosPolicyDetails", AnswerJson["QosPolicyJson"]]
 
 
 class UpdateQosPolicy(InProject["QosPolicyDetails", AnswerJson["QosPolicyJson"]], action="qos-policy.update"):
-    """None stays as it is. Each of `limits` replaces that of its direction, and with a rate of 0 removes it."""
+    """Change a policy.
+
+    None stays as it is. Each of `limits` replaces that of its direction, and with a rate of 0 removes it.
+    """
 
     new_name: str | None = None
     shared: bool | None = None

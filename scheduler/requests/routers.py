@@ -181,6 +181,6 @@ class AddPortForwarding(InProject[str, AnswerJson[str]], action="floating-ip.for
 
 
 class RemovePortForwarding(InProject["FloatingIpRecord"], action="floating-ip.unforward"):
-    """By its id. Its connections end."""
+    """Remove a port forwarding, by its id. Its connections end."""
 
     forwarding: str

@@ -42,7 +42,7 @@ class CreateServer(Request["ServerWork", "ServerWorkJson"], action="server.creat
 
 
 class ExplainPlacement(Request["PlacementReport", "PlacementJson"], action="server.place"):
-    """Where such a server would go, and why not elsewhere. Nothing is claimed."""
+    """Say where such a server would go, and why not elsewhere. Nothing is claimed."""
 
     wanted: NewServer
 
@@ -93,7 +93,7 @@ class DeleteServer(InProject["ServerWork", "ServerWorkJson"], action="server.del
 
 
 class SetServer(InProject["ServerDetails"], action="server.set"):
-    """Its tags and metadata, whether it returns by itself, and in which order; what is empty or None stays."""
+    """Set a server's tags and metadata, whether it returns by itself, and in which order. What is empty or None stays."""
 
     restart: str = ""
     start_order: int | None = None
@@ -118,7 +118,7 @@ class SwitchServer(InProject["ServerWork", "ServerWorkJson"], action="server.pow
 
 
 class MigrateServer(InProject["ServerWork", "ServerWorkJson"], action="server.migrate"):
-    """To a host, into a zone, or anywhere else than it is.
+    """Move a server to a host, into a zone, or anywhere else than it is.
 
     `storage` is `ring` or `local`. It converts the server's own disks, and its volumes that are local or on the ring.
     """
@@ -194,7 +194,7 @@ class UnshelveServer(InProject["ServerWork"], action="server.unshelve"):
 
 
 class ListMigrations(Request["tuple[ServerMigration, ...]"], action="migration.list"):
-    """Newest first, for as long as their tasks are kept. `server_id` may be that of a deleted server."""
+    """List migrations, newest first, for as long as their tasks are kept. `server_id` may be that of a deleted server."""
 
     server_id: str = ""
 

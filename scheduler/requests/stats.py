@@ -88,6 +88,6 @@ class ShowCloudHealth(Request["CloudHealth | None"], action="cloud.health-show")
 
 
 class ShowCloudLoss(Request["CloudLoss | None"], action="cloud.loss-show"):
-    """If the machines at these addresses lost power; None in a cluster without pools."""
+    """Show what it would cost if the machines at these addresses lost power; None in a cluster without pools."""
 
     addresses: tuple[str, ...] = ()

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class ShowDefaultStorage(Request["DefaultStorage"], action="storage.default-show"):
-    """Where new disks go that name no storage."""
+    """Show where new disks go that name no storage."""
 
 
 class SetDefaultStorage(Request["DefaultStorage"], action="storage.default-set"):

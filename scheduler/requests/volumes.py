@@ -60,7 +60,7 @@ class ShowVolume(Request["VolumeDetails", "OneVolumeJson"], action="volume.show"
 
 
 class SetVolume(InProject["VolumeDetails"], action="volume.set"):
-    """Its name, description, metadata, and flags. The disk keeps its name in the pool.
+    """Set a volume's name, description, metadata, and flags. The disk keeps its name in the pool.
 
     read_only         for later attachments; the volume must be detached
     image_metadata    a change of those
@@ -89,7 +89,7 @@ class AdoptVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.adop
 
 
 class AttachVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.attach"):
-    """Into a server of the same project."""
+    """Attach a volume to a server of the same project."""
 
     server: str
     read_only: bool = False
@@ -146,7 +146,7 @@ class DeleteVolumeSnapshot(InProject["VolumeWork", "VolumeWorkJson"], action="vo
 
 
 class DeleteVolume(InProject["VolumeWork", "VolumeWorkJson"], action="volume.delete"):
-    """Without `with_snapshots`, only one that has none."""
+    """Delete a volume. Without `with_snapshots`, it must have none."""
 
     with_snapshots: bool = True
 

@@ -50,7 +50,7 @@ class Claim:
 
 
 def has_claim(query: bytes, headers: Mapping[bytes, bytes]) -> bool:
-    """True: the request claims a signature of version 2 (which may be malformed)."""
+    """Whether the request claims a signature of version 2, which may be malformed."""
     return headers.get(b"authorization", b"").startswith(b"AWS ") or b"AWSAccessKeyId=" in query
 
 
@@ -133,7 +133,7 @@ def verify(
     now_s: float,
     host_bucket: bytes | None,
 ) -> None:
-    """Raises `S3Error` unless the request was signed as claimed, with that secret, and is valid now.
+    """Check that the request was signed as claimed, with that secret, and is valid now. Raises `S3Error`.
 
     `path` and `query` are raw, as received.
     """

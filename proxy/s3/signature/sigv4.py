@@ -116,7 +116,7 @@ def canonical_request(claim: Claim, method: str, path: bytes, query: bytes, head
 def _checked_canonical_request(
     claim: Claim, method: str, path: bytes, query: bytes, headers: Mapping[bytes, bytes]
 ) -> bytes:
-    """Raises AccessDenied where a header that must be signed is not."""
+    """Build the canonical request. Raises AccessDenied where a header that must be signed is not."""
     if _compiled and (
         canonical := _compiled.canonical_request(
             method, path, query and canonical_query(query), headers, claim.signed_headers, claim.payload
@@ -180,7 +180,7 @@ class Verifier:
         headers: Mapping[bytes, bytes],
         now_s: float,
     ) -> ChunkSigning:
-        """Raises `S3Error` unless the request was signed as claimed, with that secret, and is valid now.
+        """Check that the request was signed as claimed, with that secret, and is valid now. Raises `S3Error`.
 
         `path` and `query` are raw, as received. What it returns is needed for bodies whose chunks are signed.
         """
@@ -213,7 +213,7 @@ def _signs(keyed: hmac.HMAC, to_sign: bytes, claim: Claim) -> bool:
 
 
 def check_time(claim: Claim, now_s: float) -> None:
-    """Raises `S3Error` for a claim that is not valid now."""
+    """Check that the claim is valid now. Raises `S3Error`."""
     if claim.expires_s is None:
         check_skew(claim.signed_s, claim.amz_date, now_s)
         return
@@ -232,7 +232,7 @@ def check_time(claim: Claim, now_s: float) -> None:
 
 
 def check_skew(signed_s: int, as_given: str, now_s: float) -> None:
-    """Raises RequestTimeTooSkewed where the client's clock is too far from ours."""
+    """Check that the client's clock is near ours. Raises RequestTimeTooSkewed."""
     if abs(now_s - signed_s) > SKEW_S_MAX:
         raise S3Error(
             "RequestTimeTooSkewed",
@@ -250,7 +250,7 @@ _OFTEN_UNSIGNED = frozenset(
 
 
 def check_signed_headers(claim: Claim, headers: Mapping[bytes, bytes]) -> None:
-    """Raises AccessDenied where a header that must be signed is not."""
+    """Check that every header that must be signed is. Raises AccessDenied."""
     signed = claim.signed_headers
     if b"host" in signed and headers.keys() - signed <= _OFTEN_UNSIGNED:
         return

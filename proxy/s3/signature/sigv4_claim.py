@@ -80,7 +80,7 @@ class Claim:
 
 
 def has_claim(query: bytes, headers: Mapping[bytes, bytes]) -> bool:
-    """True: the request claims a signature of version 4 (which may be malformed)."""
+    """Whether the request claims a signature of version 4, which may be malformed."""
     return headers.get(b"authorization", b"").startswith(b"AWS4-") or b"X-Amz-Algorithm=" in query
 
 
@@ -227,7 +227,7 @@ def parse_amz_date(text: bytes) -> int:
 
 
 def _time_of_headers(given: bytes | None, date_header: bytes) -> tuple[str, int]:
-    """When a header's signature was made: x-amz-date, or else Date."""
+    """Return when a header's signature was made: x-amz-date, or else Date."""
     try:
         if given is not None:
             return given.decode("latin-1"), parse_amz_date(given)

@@ -5,9 +5,8 @@ has not confirmed the latest change. A router that libvirt hosts run moves when 
 """
 
 from __future__ import annotations
-import math
-from ringstead_common.trio_waiting import polls
 
+import math
 from typing import Final
 
 import trio
@@ -32,6 +31,7 @@ from ringstead.api.network.ports import PORTS, ports_of_router, wanted_addresses
 from ringstead.api.network.released import released_status
 from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
+from ringstead_common.trio_waiting import polls
 from scheduler.answers.networks import Gateway
 from scheduler.answers.neutron import (
     GATEWAY,

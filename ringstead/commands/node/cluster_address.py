@@ -1,11 +1,10 @@
 """`ringstead node cluster-address`: one address for clients, which follows a healthy node."""
 
 from __future__ import annotations
-import math
-from ringstead_common.trio_waiting import polls
 
 import ipaddress
 import json
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -24,6 +23,7 @@ from ringstead.node.registry import Registry
 from ringstead.node.state import Node
 from ringstead.processes.sockets import tcp_address
 from ringstead_common.messages import short
+from ringstead_common.trio_waiting import polls
 
 TAKE_S_MAX: Final = 45.0
 

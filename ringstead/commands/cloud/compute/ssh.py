@@ -119,7 +119,7 @@ def _answers(way: Way) -> bool:
 
 
 def _require_running(server: ServerDetails) -> None:
-    """Raises RingsteadError unless the server runs, or has a task that may start it."""
+    """Check that the server runs, or has a task that may start it. Raises RingsteadError."""
     name = server.record.name
     state = server.record.state.value
     if server.task is None and state != "active":
