@@ -17,7 +17,8 @@ from proxy.monitoring.health.verdict import Level
 from ringstead.drives.judgement import ERRORS, FAILING, HOT, KINDS, UNREAD, WORN
 from ringstead.drives.report import STATES, UNSUPPORTED, Drive, DriveReport
 from ringstead.drives.smartctl import Values
-from ringstead.processes.findings import Finding, printable
+from ringstead.processes.findings import Finding
+from ringstead_common.control_characters import escape_unprintable
 
 READINGS: Final = "drive-readings"
 FINDING_KINDS: Final = (*(f"drive-{kind}" for kind in KINDS), READINGS)
@@ -62,7 +63,7 @@ class NodeDrives:
         if self.report is None:
             return f"the drives of {self.node} are unknown: {self.silence}"
         if self.report.problem:
-            return printable(f"the drives of {self.node} are not watched: {self.report.problem}")
+            return escape_unprintable(f"the drives of {self.node} are not watched: {self.report.problem}")
         if not self.report.has_collector and any(one.state == UNREAD for one in self.drives):
             return f"the drives of {self.node} are not watched: the collector (ringstead-drives.timer) has never run"
         return ""
@@ -135,5 +136,5 @@ def _findings_of(node: NodeDrives) -> Iterator[Finding]:
         subject = f"{node.address}/{drive.serial or drive.name}"
         for trouble in drive.troubles:
             if trouble.kind in _REMEDIES:  # a later release may know more kinds
-                text = printable(f"drive {drive.title} of {node.node} {trouble.text}")
+                text = escape_unprintable(f"drive {drive.title} of {node.node} {trouble.text}")
                 yield Finding(Level.ATTENTION, text, _REMEDIES[trouble.kind], f"drive-{trouble.kind}", subject)

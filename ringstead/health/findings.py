@@ -14,9 +14,10 @@ from proxy.sites.watch import LinkReport, trouble_text
 from ring.topology import Device
 from ringstead.node.pending import Pending
 from ringstead.node.record import Member
-from ringstead.processes.findings import Finding, printable
+from ringstead.processes.findings import Finding
 from ringstead.rings.move_rules import Wait
 from ringstead.settings.isolation import OFF_IN_COPY, PROMOTE
+from ringstead_common.control_characters import escape_unprintable
 from storage_node.cluster_time import ClockReport
 from storage_node.wire.operations import Statistics
 
@@ -66,7 +67,7 @@ def netboot_findings(states: Mapping[str, Mapping[str, Any]]) -> Iterator[Findin
     remedy = "see `ringstead machine netboot show`"
     for address, state in states.items():
         if problem := state.get("problem"):
-            text = printable(f"machines cannot boot from {address}: {problem}")
+            text = escape_unprintable(f"machines cannot boot from {address}: {problem}")
             yield Finding(Level.ATTENTION, text, remedy, "netboot", address)
     if not (turned_on := [state for state in states.values() if state.get("interface")]):
         return
@@ -83,7 +84,7 @@ def link_findings(report: LinkReport) -> list[Finding]:
     if not (troubled := report.troubled):
         return []
     several = f"replication to {len(troubled):,} targets is blocked or failing"
-    text = several if len(troubled) > 1 else printable(trouble_text(troubled[0]))
+    text = several if len(troubled) > 1 else escape_unprintable(trouble_text(troubled[0]))
     return [Finding(Level.ATTENTION, text, "see `ringstead bucket replicate`", "replication")]
 
 
@@ -115,7 +116,9 @@ def during_maintenance(
 
 def of_concern(concern: Concern) -> Finding:
     level = Level.WELL if concern.is_advice else Level.ATTENTION
-    return Finding(level, printable(concern.text), printable(concern.remedy), concern.kind, concern.subject)
+    return Finding(
+        level, escape_unprintable(concern.text), escape_unprintable(concern.remedy), concern.kind, concern.subject
+    )
 
 
 def job_findings(jobs: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
@@ -128,7 +131,7 @@ def job_findings(jobs: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
             remedy = "see the controller's log, and restart it"
         else:
             continue
-        text = printable(f"the controller's job {job['name']} {text}")
+        text = escape_unprintable(f"the controller's job {job['name']} {text}")
         yield Finding(Level.ATTENTION, text, remedy, "controller-job", job["name"])
 
 

@@ -29,9 +29,9 @@ from ringstead.node.maintenance import Permission
 from ringstead.node.record import canonical
 from ringstead.node.registry import Registry
 from ringstead.one_machine.layout import DataDirectory
-from ringstead.processes.findings import printable
 from ringstead.processes.ring_disks import health_of, is_host
 from ringstead.settings.config import ServiceConfig
+from ringstead_common.control_characters import escape_unprintable
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.health.report import CloudLoss
@@ -146,14 +146,14 @@ def without_power(
     harm = "its servers would restart elsewhere" if loss and loss.guests else "no server runs there"
     return Permission(
         not obstacles,
-        next(map(printable, obstacles), f"clients are served without it, and {harm}"),
+        next(map(escape_unprintable, obstacles), f"clients are served without it, and {harm}"),
         details,
         objects.is_catching_up,
     )
 
 
 def _details(title: str, lines: Sequence[str]) -> tuple[str, ...]:
-    return tuple(f"{title}: {printable(line)}" for line in lines if line)
+    return tuple(f"{title}: {escape_unprintable(line)}" for line in lines if line)
 
 
 def _replicators(machines: Machines) -> dict[str, Mapping[str, Any]]:

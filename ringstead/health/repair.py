@@ -12,9 +12,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from ringstead_common.counts import count_text
+from ringstead_common.duration_text import short_duration
 
 STALLED_S: Final = 20.0
 """A round that has lasted this long has work even if it copies nothing. Shorter ones may only see writes in flight."""
@@ -69,7 +69,7 @@ class RepairProgress:
         parts = [f"{size_text(round(self.bytes_per_s))}/s"] if self.bytes_per_s else []
         parts.append(f"{' and '.join(left)} left")
         if self.left_s is not None:
-            parts.append(f"{'about' if self.complete else 'at least'} {age_text(max(1.0, self.left_s))}")
+            parts.append(f"{'about' if self.complete else 'at least'} {short_duration(max(1.0, self.left_s))}")
         notes = []
         if self.paused:
             notes.append("a daemon is paused (`ringstead daemon list`)")

@@ -17,7 +17,6 @@ from typing import Final
 
 from proxy.monitoring.health.verdict import HealthVerdict, Level
 from ringstead.processes.liveness import SUPERVISOR, SilentService
-from ringstead_common.control_characters import escape_unprintable
 
 _OUTAGES: Final = {
     "address-down": "The cluster's address is down",
@@ -120,8 +119,3 @@ def with_findings(verdict: HealthVerdict, findings: Sequence[Finding]) -> tuple[
     if verdict.detail:
         before.append(verdict.detail)
     return replace(verdict, level=worst.level, text=worst.text, remedy=worst.remedy, detail="; ".join(before)), others
-
-
-def printable(text: str) -> str:
-    """Names and errors may contain characters that a terminal would act on."""
-    return escape_unprintable(text)

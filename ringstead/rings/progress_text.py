@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.duration_text import short_duration
 
 if TYPE_CHECKING:
     from ringstead.rings.change import Progress
@@ -43,7 +43,7 @@ def progress_text(found: Progress) -> str:
     if found.planned_bytes:
         line += f", {size_text(found.left_bytes)} of {size_text(found.planned_bytes)} left"
     left_s = found.left_s()
-    line += f", about {age_text(left_s)}" if left_s is not None else ""
+    line += f", about {short_duration(left_s)}" if left_s is not None else ""
     if found.groups_left:
         line += f"; fragments of {found.groups_left:,} of {found.groups:,} placement groups still have to move"
         if found.rebuilder_paused:

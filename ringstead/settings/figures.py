@@ -25,7 +25,7 @@ BYTES_RATE: Final = "bytes_per_s"
 
 
 def age_text(age_s: float) -> str:
-    """Return a time span in its largest unit, and the one below: `3 d 4 h`, `12 min`, `5 s`."""
+    """Return `short_duration`, under its released name."""
     return short_duration(age_s)
 
 
@@ -89,5 +89,5 @@ def parse_expiry(text: str, now_s: float) -> float:
 
 
 def duration_text(duration_s: float) -> str:
-    """Return a duration like `age_text`, but never with seconds after minutes: `3 d 4 h`, `12 min`, `90 s`."""
+    """Return a duration like `short_duration`, but never with seconds after minutes: `3 d 4 h`, `12 min`, `90 s`."""
     return short_duration(duration_s, coarse=True)

@@ -16,8 +16,8 @@ from proxy.store.model import NoSuchContainer
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Code, Facts, Table, Time, Tone
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import decimal_size_text
+from ringstead_common.duration_text import short_duration
 
 POLL_TIMEOUT_S: Final = 2.0
 DELETIONS: Final = {"none": "None", "markers": "Delete markers", "all": "Permanent deletions too"}
@@ -77,7 +77,7 @@ def link_blocks(status: LinkStatus, now_us: int, buttons: Sequence[Button] = (),
         facts["Reason"] = status.progress.problem
     if link.enabled:  # a paused link does not count what changes
         facts["Backlog"] = f"about {status.backlog:,}" if status.copies_existing else status.backlog
-        facts["Oldest item"] = age_text(status.oldest_s(now_us)) if status.oldest_us else ""
+        facts["Oldest item"] = short_duration(status.oldest_s(now_us)) if status.oldest_us else ""
     facts |= {"Failed keys": status.failed_count, "Last comparison": Time(status.progress.finished_us / 1e6)}
     facts |= _rule_facts(link.rules) | {"Bandwidth limit": limit_text(link.bytes_per_s) or "None"}
     blocks: list[Block] = [Facts(f"To {link.target}", facts, buttons)]

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from ringstead.commands.figures import age_text, rate_text
+from ringstead.commands.figures import rate_text
+from ringstead_common.duration_text import short_duration
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -46,7 +47,7 @@ def daemon_table(daemons: Mapping[str, Described], *, impeded: bool = False) -> 
     for name, described in daemons.items():
         statistics = described["statistics"]
         state, colour = state_of(described, impeded=impeded)
-        oldest = age_text(statistics["oldest_s"]) if statistics["backlog"] else ""
+        oldest = short_duration(statistics["oldest_s"]) if statistics["backlog"] else ""
         table.add_row(name, f"[{colour}]{state}[/]", f"{statistics['backlog']:,}", oldest, rates_of(described))
     return table
 
@@ -57,7 +58,7 @@ def daemon_lines(name: str, described: Described) -> list[str]:
     backlog, oldest_s = statistics.pop("backlog"), statistics.pop("oldest_s")
     statistics.pop("paused")
     state, _ = state_of(described)
-    waits = f"{backlog:,} {described['waits']}" + (f", the oldest for {age_text(oldest_s)}" if backlog else "")
+    waits = f"{backlog:,} {described['waits']}" + (f", the oldest for {short_duration(oldest_s)}" if backlog else "")
     lines = [f"{name} is {state}. {described['text']}", f"backlog  {waits}"]
     if described["failures"]:
         lines.append(f"failed   {described['failures']} times and was restarted; last: {described['last_failure']}")

@@ -10,7 +10,6 @@ import click
 
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import Target, open_cluster, run_command
-from ringstead.commands.figures import age_text
 from ringstead.commands.groups import Group
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table, safe_text
@@ -19,6 +18,7 @@ from ringstead.drives.report import ASLEEP, OK, UNSUPPORTED, Drive
 from ringstead.drives.smartctl import Values
 from ringstead.health.drives import NodeDrives, error_texts, remarks_of, state_text
 from ringstead.health.machines import Machines, ask_machines
+from ringstead_common.duration_text import short_duration
 
 _COLUMNS: Final = ("node", "drive", "serial", "model", "holds", "state", "wear", "temp", "errors", "read")
 _FIGURES: Final = ("wear", "temp")
@@ -80,5 +80,5 @@ def _row(node: NodeDrives, one: Drive) -> list[object]:
         "-" if values.wear_percent is None else f"{values.wear_percent}%",
         "-" if values.temperature_celsius is None else f"{values.temperature_celsius} °C",
         ", ".join(error_texts(values)) or "-",
-        "-" if one.age_s is None else f"{age_text(one.age_s)} ago",
+        "-" if one.age_s is None else f"{short_duration(one.age_s)} ago",
     ]

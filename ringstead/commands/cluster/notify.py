@@ -12,12 +12,12 @@ import click
 
 from ringstead.commands.cluster.alerts import alerts
 from ringstead.commands.cluster.project_check import check_project
-from ringstead.commands.figures import age_text
 from ringstead.commands.groups import Group
 from ringstead.commands.options import FILE_BYTES_MAX as FILE_BYTES_MAX
 from ringstead.commands.options import config_option, data_option, file_text, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.duration_text import short_duration
 
 if TYPE_CHECKING:
     from proxy.reports.notifier import Notifier
@@ -113,7 +113,7 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
         rows = [
             [
                 *(line["name"], line["arn"], line["url"], ", ".join(line["projects"]) or "all"),
-                *(f"{line['waiting']:,}", age_text(line["oldest_s"]) if line["waiting"] else ""),
+                *(f"{line['waiting']:,}", short_duration(line["oldest_s"]) if line["waiting"] else ""),
             ]
             for line in lines
         ]

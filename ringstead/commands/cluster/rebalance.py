@@ -24,13 +24,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from ringstead.commands.figures import age_text, parse_rate, size_text
+from ringstead.commands.figures import parse_rate, size_text
 from ringstead.commands.groups import Group
 from ringstead.commands.options import RateCommand, config_option, data_option, json_option
 from ringstead.commands.output import zone_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.rings.progress_text import BALANCING, DEFAULT_RATES, progress_lines
 from ringstead.rings.progress_text import progress_text as progress_text
+from ringstead_common.duration_text import short_duration
 
 if TYPE_CHECKING:
     from proxy.monitoring.health.bodies import Census
@@ -286,9 +287,10 @@ def _say_plan(home: RingHome, step: NextStep, planned: MovePreview, rates: tuple
         what = [replicas] if planned.replicas else []
         if planned.fragment_bytes:
             what.append(fragments)
+        duration = short_duration(planned.duration_s(*rates))
         click.echo(
             f"{' and '.join(what)} move: "
-            f"{size_text(planned.size_bytes)}, about {age_text(planned.duration_s(*rates))} at {size_text(rates[0])}/s "
+            f"{size_text(planned.size_bytes)}, about {duration} at {size_text(rates[0])}/s "
             f"in all and {size_text(rates[1])}/s to a device"
         )
     else:

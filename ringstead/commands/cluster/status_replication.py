@@ -12,7 +12,7 @@ from proxy.sites.status import LinkStatus
 from proxy.sites.watch import LinkReport, source_name
 from ringstead.commands.cluster.bucket_replicate import printable, status_fields
 from ringstead.commands.output import count_text
-from ringstead.settings.figures import age_text
+from ringstead_common.duration_text import short_duration
 
 LINKS_SHOWN: Final = 5
 _INDENT: Final = " " * len("processes  ")
@@ -55,4 +55,4 @@ def _link_line(status: LinkStatus, now_us: int) -> tuple[str, str]:
 
 def _waiting_text(backlog: int, failed_count: int, oldest_s: float) -> str:
     failed = f", {failed_count:,} failed" if failed_count else ""
-    return f"{backlog:,} waiting{failed}" + (f", the oldest for {age_text(oldest_s)}" if oldest_s else "")
+    return f"{backlog:,} waiting{failed}" + (f", the oldest for {short_duration(oldest_s)}" if oldest_s else "")

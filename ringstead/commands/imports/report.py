@@ -14,9 +14,9 @@ from ringstead.commands.imports.compare import KeyVerdict
 from ringstead.commands.imports.remarks import Level, Remark
 from ringstead.commands.imports.results import Failed, Result
 from ringstead.commands.imports.survey import BucketPlan
-from ringstead.commands.imports.workers import printable
 from ringstead.commands.output import count_text, decimal_size_text, duration_text, print_table
 from ringstead.errors import UsageError
+from ringstead_common.control_characters import escape_unprintable
 
 _SHOWN: Final = 10
 """Failures that are printed; all are in a file."""
@@ -50,7 +50,7 @@ def print_levels(plans: Sequence[BucketPlan], accepted: Collection[str], *levels
     for remark, buckets in remarks_of(plans, accepted, *levels).items():
         names = "all buckets" if len(buckets) == len(plans) > 1 else ", ".join(buckets)
         option = f" (--accept {remark.topic})" if remark.topic else ""
-        click.echo(printable(f"{remark.level}: {names}: {remark.text}{option}"))
+        click.echo(escape_unprintable(f"{remark.level}: {names}: {remark.text}{option}"))
 
 
 def describe_plans(plans: Sequence[BucketPlan], accepted: Collection[str]) -> dict[str, Any]:
@@ -68,7 +68,7 @@ def print_sizes(noun: str, names: Sequence[str], plans: Sequence[BucketPlan]) ->
     """What each bucket or container holds, and how much of it is to be copied."""
     rows = [
         (
-            printable(name),
+            escape_unprintable(name),
             f"{plan.objects:,}",
             decimal_size_text(plan.size_bytes),
             f"{plan.copy_objects:,}",
@@ -85,14 +85,14 @@ def print_remarks(plans: Sequence[BucketPlan], accepted: bool = False) -> None:
         if plan.finished:
             click.echo(f"{plan.pair.target}: its migration was finished; nothing more is imported")
         elif names := [name for name, value in plan.settings.items() if value]:
-            click.echo(printable(f"{plan.pair.source}: with {', '.join(names)}"))
+            click.echo(escape_unprintable(f"{plan.pair.source}: with {', '.join(names)}"))
     if any(plan.losses for plan in plans):
         until = "Nothing is copied until the" if not accepted else "The"
         click.echo(f"\n{until} options in brackets accept this:")
     for plan in plans:
         for option in sorted({loss.option for loss in plan.losses}):
             texts = ", ".join(loss.text for loss in plan.losses if loss.option == option)
-            click.echo(printable(f"  {plan.pair.source}: {texts} ({option})"))
+            click.echo(escape_unprintable(f"  {plan.pair.source}: {texts} ({option})"))
     left = {
         KeyVerdict.GONE: "Deleted at the source; --delete deletes the copies:",
         KeyVerdict.KEPT: "Changed or deleted in Ringstead since they were copied, and not overwritten:",
@@ -143,7 +143,7 @@ def print_failures(failed: Sequence[Failed], file: Path, what_happened: str) -> 
     if failed:
         for failure in failed[:_SHOWN]:
             version = f" (version {failure.version})" if failure.version else ""
-            click.echo(printable(f"{failure.bucket}/{failure.key}{version}: {failure.reason}"), err=True)
+            click.echo(escape_unprintable(f"{failure.bucket}/{failure.key}{version}: {failure.reason}"), err=True)
         file.write_text("".join(f"{json.dumps(vars(failure))}\n" for failure in failed))
         counts = Counter("object" if failure.key else "setting" for failure in failed)
         what = " and ".join(count_text(count, noun) for noun, count in counts.items())

@@ -189,12 +189,7 @@ class Progress:
 def show(text: str) -> None:
     """Replace the last line of a terminal. Elsewhere nothing is shown."""
     if sys.stderr.isatty():
-        click.echo(f"\r\033[K{printable(text)}", err=True, nl=False)
-
-
-def printable(text: str) -> str:
-    """Names may have line ends and a terminal's control sequences."""
-    return escape_unprintable(text)
+        click.echo(f"\r\033[K{escape_unprintable(text)}", err=True, nl=False)
 
 
 def progress_text(done: Amount, all_: Amount, lately: Amount, span_s: float) -> str:

@@ -15,7 +15,7 @@ from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from ring.device_classes import class_text, weight_of
 from ring.topology import Device
-from ringstead.commands.figures import age_text, parse_rate, size_text
+from ringstead.commands.figures import parse_rate, size_text
 from ringstead.commands.move_conditions import follow_move
 from ringstead.commands.node.session import (
     change_record,
@@ -39,6 +39,7 @@ from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
 from ringstead.rings.policy_advice import suggestion
 from ringstead.rings.progress_text import BALANCING, DEFAULT_RATES, progress_lines
+from ringstead_common.duration_text import short_duration
 from ringstead_common.waiting import polls
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -240,7 +241,7 @@ def _print(plan: dict[str, Any]) -> None:
     if plan["steps"] or plan["fragment_bytes"]:
         click.echo(
             f"{size_text(plan['bytes'])} to copy in {count_text(plan['steps'] or 1, 'step')}: about "
-            f"{age_text(plan['duration_s'])} at {size_text(plan['bytes_per_s'])}/s, and a minute for each step."
+            f"{short_duration(plan['duration_s'])} at {size_text(plan['bytes_per_s'])}/s, and a minute for each step."
         )
     else:
         click.echo("No data moves.")

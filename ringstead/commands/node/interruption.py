@@ -19,8 +19,8 @@ from ringstead.health.loss import may_stop
 from ringstead.health.machines import ask_machines
 from ringstead.node import launch
 from ringstead.node.state import Node
-from ringstead.processes.findings import printable
 from ringstead.processes.ring_disks import health_of
+from ringstead_common.control_characters import escape_unprintable
 from ringstead_common.waiting import pause
 
 CHECK_S_MAX: Final = 20.0
@@ -55,7 +55,7 @@ async def _warnings(node: Node) -> list[str]:
             if node.runs_controller and not control.may_stop:
                 warnings.append(f"interrupts commands and APIs for servers: {control.reason}")
             if (ring := health_of(machines.ring_news)) and (loss := ring.stops.get(address)):
-                paused = (printable(line) for line in loss.lines if "until this node's disk service" in line)
+                paused = (escape_unprintable(line) for line in loss.lines if "until this node's disk service" in line)
                 warnings += [f"affects guests: {line}; `ringstead node maintenance on` avoids that" for line in paused]
             return warnings
     return [f"may interrupt clients: the cluster has not answered in {CHECK_S_MAX:g} s"]

@@ -41,8 +41,8 @@ from ringstead.node.settings import merged
 from ringstead.node.state import Node
 from ringstead.node.tokens import Token
 from ringstead.one_machine.layout import PART_POWER, DataDirectory
-from ringstead.processes.findings import printable
 from ringstead.rings.policy_advice import suggestion
+from ringstead_common.control_characters import escape_unprintable
 from ringstead_common.text import plain_utf8, toml_document
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -267,7 +267,7 @@ def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
 
 def say_note(text: str) -> None:
     """Print a note beside the command's output, which may be JSON."""
-    click.echo(f"note: {printable(text)}", err=True)
+    click.echo(f"note: {escape_unprintable(text)}", err=True)
 
 
 def _say_disks(node: Node, empty: Sequence[Path]) -> None:

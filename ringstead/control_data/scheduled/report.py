@@ -15,8 +15,9 @@ from proxy.monitoring.node_metrics import GAUGE, Family
 from proxy.store.model import StoreError
 from ringstead.control_data.scheduled.ledger import GOOD, Entry, Ledger, Schedule
 from ringstead.control_data.scheduled.records import BackupRecords
-from ringstead.processes.findings import Finding, printable
+from ringstead.processes.findings import Finding
 from ringstead.settings.figures import duration_text
+from ringstead_common.control_characters import escape_unprintable
 
 CONTROL_BACKUP: Final = "control-backup"
 PROBLEMS: Final = ("none", "old", "failing", "paused", "unpruned")
@@ -54,7 +55,7 @@ class BackupReport:
         reason = "; ".join(f"on {one.node}: {one.reason}" for one in ledger.failures) or ledger.undeleted
         kept = len(ledger.in_state(GOOD, schedule.target))
         problems = tuple(name for name in PROBLEMS if found[name])
-        return cls(schedule, last, max(0, age_s) if last else 0, kept, problems, printable(reason))
+        return cls(schedule, last, max(0, age_s) if last else 0, kept, problems, escape_unprintable(reason))
 
     @property
     def text(self) -> str:
@@ -66,7 +67,7 @@ class BackupReport:
         parts = ["paused" if "paused" in self.problems else last, plan]
         if self.last and self.last.silent_nodes:
             parts.append(f"the last one lacks the own settings of {self.last.silent_nodes}")
-        return printable("; ".join(parts))
+        return escape_unprintable("; ".join(parts))
 
     @property
     def findings(self) -> list[Finding]:

@@ -27,8 +27,8 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.duration_text import short_duration
 from scheduler.answers.storage import Protection
 from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.requests import backups
@@ -53,7 +53,7 @@ async def coverage(visit: Visit) -> Page:
     def newest(one: Protection) -> Cell:
         if one.age_s is None:
             return Badge("none", "warn"), one.problem
-        return Badge(f"{age_text(one.age_s)} old", "bad" if one.problem else "good"), one.problem
+        return Badge(f"{short_duration(one.age_s)} old", "bad" if one.problem else "good"), one.problem
 
     def name(one: Protection) -> Cell:
         if one.database:

@@ -35,9 +35,9 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from ringstead_common.counts import count_text
+from ringstead_common.duration_text import short_duration
 from scheduler.answers.networks import QosPolicyDetails
 from scheduler.answers.servers import ServerDetails
 from scheduler.drivers.metrics import Load
@@ -318,7 +318,7 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
         **({"Host": server.host and host} if visit.admin else {}),
         "Guest": status.guest_system,
         "Guest tools": status.guest_tools,
-        "Uptime": "" if status.uptime_s is None else age_text(status.uptime_s),
+        "Uptime": "" if status.uptime_s is None else short_duration(status.uptime_s),
     }
     if last := server.failover:
         way = f"from {last.from_host} to {last.to_host}" if visit.admin else ""

@@ -20,7 +20,7 @@ from proxy.store.cache import remember
 from ringstead.api.console.frame.site import explained
 from ringstead.api.console.frame.view import Badge, Cell, Link, Tile
 from ringstead.api.core.backend import Backend
-from ringstead.settings.figures import age_text
+from ringstead_common.duration_text import short_duration
 from scheduler.answers.storage import Protection
 
 FRESH_S: Final = 30.0
@@ -47,7 +47,7 @@ def backup_tile(count: int, ages_s: Sequence[float]) -> Tile:
     if not count:
         return Tile("Backed up", Link("None", "/backups", {"all": "1"}), "Nothing to back up")
     missing = count - len(ages_s)
-    note: Cell = Badge(f"No backup: {missing:,}", "warn") if missing else f"All within {age_text(max(ages_s))}"
+    note: Cell = Badge(f"No backup: {missing:,}", "warn") if missing else f"All within {short_duration(max(ages_s))}"
     return Tile("Backed up", Link(f"{len(ages_s):,} of {count:,}", "/backups", {"all": "1"}), note)
 
 

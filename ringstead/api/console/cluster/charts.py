@@ -8,7 +8,7 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 from ringstead.api.console.frame.view import Custom
-from ringstead.settings.figures import age_text
+from ringstead_common.duration_text import short_duration
 
 POINTS_MAX: Final = 120
 
@@ -56,7 +56,7 @@ def chart(
         for name, values in series.items()
         if values
     ]
-    span = f"{age_text(times_s[-1] - times_s[0])} ago" if times_s else ""
+    span = f"{short_duration(times_s[-1] - times_s[0])} ago" if times_s else ""
     ticks = [text(top), text(top / 2), text(0)]
     placed = [(round(100 * (each.at_s - times_s[0]) / (times_s[-1] - times_s[0]), 1), each) for each in marks]
     return Custom(

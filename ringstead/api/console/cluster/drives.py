@@ -12,7 +12,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.drives.judgement import FAILING
 from ringstead.drives.report import ASLEEP, OK, UNSUPPORTED, Drive
 from ringstead.health.drives import error_texts, remarks_of, state_text
-from ringstead.settings.figures import age_text
+from ringstead_common.duration_text import short_duration
 
 _TONES: Final[Mapping[str, Tone]] = {OK: "good", FAILING: "bad", ASLEEP: "plain", UNSUPPORTED: "plain"}
 
@@ -39,7 +39,7 @@ async def drive_blocks(visit: Visit, address: str = "") -> list[Block]:
             "Wear": lambda row: _wear(row[1]),
             "Temperature": lambda row: _temperature(row[1]),
             "Errors": lambda row: tuple(map(Badge, error_texts(row[1].values))) if row[1].values else "",
-            "Read": lambda row: "" if row[1].age_s is None else f"{age_text(row[1].age_s)} ago",
+            "Read": lambda row: "" if row[1].age_s is None else f"{short_duration(row[1].age_s)} ago",
         },
         title="Drives",
         empty="No drive is known.",

@@ -11,9 +11,9 @@ from typing import Any, Final
 from ringstead.api.console.cluster.charts import Mark, chart
 from ringstead.api.console.frame.view import Beside, Block, Custom, Notice
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
 from ringstead_common.counts import count_text
+from ringstead_common.duration_text import short_duration
 from scheduler.drivers.metrics import BalancerLoad, DatabaseLoad, Load
 from scheduler.lifecycle.metrics.history import Period, Series
 
@@ -47,7 +47,7 @@ class _Graphs:
 
     def heading(self) -> list[Block]:
         """The choice of period."""
-        step, problem, is_short = age_text(self.series.step_s), self.series.problem, self.period in SHORT_PERIODS
+        step, problem, is_short = short_duration(self.series.step_s), self.series.problem, self.period in SHORT_PERIODS
         values = {"periods": _PERIODS, "chosen": self.period.value, "step": step, "has_clock": is_short}
         notices = [Notice("The graphs may have gaps", "warn", [f"{problem.capitalize()}."])] if problem else []
         return [*notices, Custom("periods.html", values)]
@@ -106,5 +106,7 @@ def database_charts(period: Period, series: Series[DatabaseLoad]) -> list[Block]
     transactions = graphs.counts("Transactions", {"All": "transactions_per_s"}, "/s")
     size = graphs.sizes("Size", {"Data": "data_bytes", "Used on disk": "used_bytes"})
     scale_s = 120 * math.ceil(max(each.archive_lag_s or 1 for each in series.loads) / 120)
-    lag = graphs.graph("Archive lag", {"Lag": "archive_lag_s"}, age_text, scale_s, "age of the last restorable moment")
+    lag = graphs.graph(
+        "Archive lag", {"Lag": "archive_lag_s"}, short_duration, scale_s, "age of the last restorable moment"
+    )
     return [*graphs.heading(), Beside([connections, transactions]), Beside([size, lag])]

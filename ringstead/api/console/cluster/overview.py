@@ -52,9 +52,8 @@ from ringstead.health.findings import of_concern
 from ringstead.health.survey import Health
 from ringstead.processes.findings import Finding, worst_first
 from ringstead.processes.ring_disks import of_objects_only, ring_findings
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
-from ringstead_common.duration_text import forecast_duration
+from ringstead_common.duration_text import forecast_duration, short_duration
 from scheduler.answers.projects import QuotaDetails
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.pools.safety.ring import RingHealth
@@ -374,7 +373,11 @@ async def _replication(visit: Visit, parts: _Parts) -> None:
     if report.statuses:
         in_sync = sum(one.state == "in sync" for one in report.statuses)
         oldest_s = report.oldest_s(now_us)
-        note = f"Oldest item: {age_text(oldest_s)}" if oldest_s else f"{in_sync:,} of {len(report.statuses):,} in sync"
+        note = (
+            f"Oldest item: {short_duration(oldest_s)}"
+            if oldest_s
+            else f"{in_sync:,} of {len(report.statuses):,} in sync"
+        )
         parts.tiles.append(Tile("Replication backlog", Link(f"{report.backlog:,}", "/replication"), note))
 
 
@@ -394,7 +397,7 @@ async def _tasks(visit: Visit, parts: _Parts) -> None:
                 "Task": _task_title,
                 "Project": lambda task: task.project,
                 "Progress": lambda task: Meter(task.progress, task.error or stage_text(task), progress=True),
-                "Age": lambda task: age_text(max(0.0, visit.backend.store.now_us() / 1e6 - task.created_s)),
+                "Age": lambda task: short_duration(max(0.0, visit.backend.store.now_us() / 1e6 - task.created_s)),
             },
             title="Running tasks",
             empty="No task is running.",

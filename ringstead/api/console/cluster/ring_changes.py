@@ -52,8 +52,8 @@ from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
 from ringstead.rings.move_rules import waits
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
-from ringstead.settings.figures import age_text
 from ringstead.settings.sizes import size_text
+from ringstead_common.duration_text import short_duration
 from scheduler.formats.public_names import zone_label
 
 routes = Routes()
@@ -120,7 +120,7 @@ def _summary(plan: RingChangePlan, orders: MoveOrders) -> str:
     moves, rate = plan.moves, orders.bytes_per_s or DEFAULT_RATES[0]
     if not moves.copies_data:
         return "No data moves."
-    duration = age_text(max(1, moves.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1])))
+    duration = short_duration(max(1, moves.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1])))
     what = [f"{moves.replicas:,} replicas"] if moves.replicas else []
     if moves.fragment_bytes:
         what.append(f"{size_text(moves.fragment_bytes)} of fragments")

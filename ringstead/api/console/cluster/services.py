@@ -10,7 +10,8 @@ from ringstead.api.console.cluster.survey import order, survey
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import Badge, Cell, Done, Field, Form, Page, Refused, Table
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import SHARE_RATE, age_text, parse_named_rate, rate_text
+from ringstead.settings.figures import SHARE_RATE, parse_named_rate, rate_text
+from ringstead_common.duration_text import short_duration
 
 routes = Routes()
 
@@ -66,7 +67,7 @@ def _backlog(figures: Mapping[str, Any]) -> Cell:
     if not figures["backlog"]:
         return "0"
     bodies = BodyCounts.total([figures]).text if "critical" in figures else ""
-    return f"{figures['backlog']:,} for {age_text(figures['oldest_s'])}" + (f": {bodies}" if bodies else "")
+    return f"{figures['backlog']:,} for {short_duration(figures['oldest_s'])}" + (f": {bodies}" if bodies else "")
 
 
 def _limit(name: str, value: float) -> str:

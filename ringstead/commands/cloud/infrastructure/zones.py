@@ -21,6 +21,7 @@ from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.groups import Group
 from ringstead.commands.output import count_text, print_table, zone_text
 from ringstead.settings.sizes import short_size_text
+from ringstead_common.control_characters import escape_unprintable
 from scheduler.requests.hosts import DrainZone, EnableZone
 
 if TYPE_CHECKING:
@@ -124,10 +125,9 @@ def zone_lose(session: Session, name: str) -> None:
 
 def _print_part(title: str, lines: Collection[str]) -> None:
     """Print a title with its lines indented below it, or nothing if there are no lines."""
-    from ringstead.processes.findings import printable
 
     if lines:
-        click.echo("\n  ".join((title, *map(printable, lines))))
+        click.echo("\n  ".join((title, *map(escape_unprintable, lines))))
 
 
 def _print_compute(compute: ZoneContentsJson) -> None:

@@ -30,6 +30,7 @@ from ringstead.commands.imports.options import (
 from ringstead.commands.options import data_option, json_option
 from ringstead.commands.output import count_text, duration_text
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.control_characters import escape_unprintable
 
 if TYPE_CHECKING:
     from ringstead.commands.imports.results import Result
@@ -270,11 +271,10 @@ def _expanded(values: Sequence[str]) -> Iterator[str]:
 
 def _print_sizes(accounts: Sequence[ContainerPlan]) -> None:
     from ringstead.commands.imports.report import print_sizes
-    from ringstead.commands.imports.workers import printable
 
     for account in accounts:
         count = count_text(len(account.containers), "container")
-        click.echo(printable(f"{account.pair.source} -> {account.pair.target}: {count}"))
+        click.echo(escape_unprintable(f"{account.pair.source} -> {account.pair.target}: {count}"))
         if account.containers:
             print_sizes("container", [plan.source.container for plan in account.containers], account.containers)
 
