@@ -57,6 +57,7 @@ def test_old_spellings_are_listed_under_present_paths() -> None:
     assert [name for name in RESPELLED if importlib.import_module(name).__name__ != name] == []
 
 
+@pytest.mark.medium
 def test_old_spellings_work_in_a_module_that_has_not_moved() -> None:
     """Members and keywords alike, in a process that uses no old path."""
     script = """if True:
@@ -66,6 +67,7 @@ def test_old_spellings_work_in_a_module_that_has_not_moved() -> None:
     subprocess.run([sys.executable, "-c", script], check=True)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "statement",
     [

@@ -43,6 +43,7 @@ def a_report() -> dict[str, Any]:
     }
 
 
+@pytest.mark.medium
 def test_ratios_and_aims_are_worked_out():
     """Fifty times the rate is an aim of forty reached; the processor's ratio stands beside it."""
     text = markdown(a_report())

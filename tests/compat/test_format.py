@@ -40,6 +40,7 @@ def sample(number: int, folder: Path) -> Path:
     return next(folder.glob("*/*/cluster.toml")).parent
 
 
+@pytest.mark.medium
 def test_rollback_works_until_the_new_format_is_enabled(tmp_path: Path) -> None:
     """It needs stopped devices, loses no object, and changes nothing once one device has format 2."""
     data = sample(1, tmp_path)
@@ -58,6 +59,7 @@ def test_rollback_works_until_the_new_format_is_enabled(tmp_path: Path) -> None:
     assert (first / "index").exists()
 
 
+@pytest.mark.medium
 def test_rollback_to_release_0_2_works_until_format_3_is_enabled(tmp_path: Path) -> None:
     """Formats 1 and 2 can go back to 0.2 with their index, and only format 1 to 0.1."""
     first, second = sample(1, tmp_path), sample(2, tmp_path / "second")
@@ -70,6 +72,7 @@ def test_rollback_to_release_0_2_works_until_format_3_is_enabled(tmp_path: Path)
     assert "has format 3, which release 0.2 can't read" in call(cli, rollback).error
 
 
+@pytest.mark.medium
 def test_rollback_is_refused_under_a_balanced_ring(tmp_path: Path) -> None:
     """Disks restored from old copies have format 3 again, but release 0.3 could not load the ring."""
     data = sample(3, tmp_path)
@@ -80,6 +83,7 @@ def test_rollback_is_refused_under_a_balanced_ring(tmp_path: Path) -> None:
     assert call(cli, [*rollback, "--to", "0.4"]).code == 0
 
 
+@pytest.mark.medium
 def test_a_device_of_format_2_keeps_it_without_its_list_of_openings(tmp_path: Path) -> None:
     """It is taken neither for one of release 0.1 nor for a new one."""
     config = StorageConfig(devices_dir=sample(2, tmp_path) / "devices")
@@ -88,6 +92,7 @@ def test_a_device_of_format_2_keeps_it_without_its_list_of_openings(tmp_path: Pa
         assert device.format == 2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("number", "finished", "expected"),
     [(1, 0, 2), (2, 0, 2), (2, 1, 5), (2, 2, 5), (3, 0, 3), (3, 2, 3), (3, 3, 5), (4, 2, 4), (4, 3, 5)],
@@ -103,6 +108,7 @@ def test_an_emptied_disk_follows_the_other_devices(number: int, finished: int, e
     assert format_of(emptied) == expected
 
 
+@pytest.mark.medium
 def test_a_new_cluster_has_format_5(tmp_path: Path) -> None:
     """Its first device has nobody to ask."""
     for name in ("first", "second"):
@@ -131,6 +137,7 @@ def test_a_release_opens_a_device_until_it_has_a_newer_format(release: str, numb
     assert "is of format ringstead-device 5" in check().stderr
 
 
+@pytest.mark.medium
 def test_a_format_is_never_lowered(tmp_path: Path) -> None:
     """The `upgrade finish` of an earlier release asks for that release's format."""
     open_device(StorageConfig(devices_dir=tmp_path), "new").close()
@@ -139,6 +146,7 @@ def test_a_format_is_never_lowered(tmp_path: Path) -> None:
         assert format_of(tmp_path / "new") == 5
 
 
+@pytest.mark.medium
 def test_the_database_is_copied_before_its_schema_changes(tmp_path: Path) -> None:
     """One private copy with the old schema and the old records stays beside it."""
     path = sample(1, tmp_path) / "scheduler" / "controller.db"

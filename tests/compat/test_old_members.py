@@ -259,6 +259,7 @@ async def test_daemons_work_through_the_old_protocols(inherits: bool) -> None:
     assert done == ["cleared", "a"]
 
 
+@pytest.mark.medium
 async def test_the_desks_have_a_method_for_each_operation(tmp_path: Path) -> None:
     """They answer as the control socket does, and raise the scheduler's errors instead of answering with them."""
     async with served_cloud(tmp_path) as cloud:
@@ -298,6 +299,7 @@ async def outcome(method: Any) -> object:
     return answer.get("error") or sorted(answer)
 
 
+@pytest.mark.medium
 async def test_a_pool_is_added_from_its_record(tmp_path: Path) -> None:
     """It keeps the record's id, and a name is taken once."""
     async with served_cloud(tmp_path) as cloud:

@@ -44,6 +44,7 @@ def world() -> World:
     return made
 
 
+@pytest.mark.medium
 def test_every_old_message_is_answered_as_its_request_is() -> None:
     """Two equal clouds get all messages, one in the old form and one as request classes. None fails unforeseen."""
     assert {each["do"] for each in MESSAGES} == READERS.keys()

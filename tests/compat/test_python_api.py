@@ -30,6 +30,7 @@ def test_the_ring_examples_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert script["example"].part_count == 256
 
 
+@pytest.mark.medium
 async def test_the_cloud_examples_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Against a controller with simulated pools, which also has the operations of the table."""
     script: dict[str, Any] = {}

@@ -123,6 +123,7 @@ def test_requests(requests: list[tuple[int, Any]]) -> None:
     compare(codec, codec.decode_requests, memoryview(codec.pack(messages)))
 
 
+@pytest.mark.medium
 @given(numbers, answers | plain_values)
 def test_answers(number: int, answer: Any) -> None:
     """Every answer is packed and unpacked alike."""

@@ -33,6 +33,7 @@ class StalledBody:
         return await self._end.read()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("coded", [False, True], ids=["replicated", "coded"])
 async def test_another_project_passes_stalled_uploads(coded: bool) -> None:
     """It uploads and downloads while the first project's next upload still waits. All of them succeed in the end."""
@@ -76,6 +77,7 @@ async def test_the_project_outlasts_the_handler_of_either_api() -> None:
         assert PROJECT.get() == world.other.user.account
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("coded", [False, True], ids=["replicated", "coded"])
 async def test_uploads_with_one_place_on_each_device_do_not_deadlock(coded: bool) -> None:
     """None takes some devices while another takes the rest."""

@@ -83,6 +83,7 @@ async def names(cluster: SmallCluster) -> tuple[list[bytes], bool]:
     return listed, page.container.consistency.degraded
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("local", [True, False], ids=["local", "wire"])
 async def test_what_it_lacks_is_not_said_to_be_missing(local: bool) -> None:
     """Neither by a GET nor by a listing, nor to a conditional write; and what was stored is there when all are back."""

@@ -34,6 +34,7 @@ def fill(fleet: Fleet) -> None:
         fleet.apply(number, PutRow(CONTAINER, fleet.hash(CATALOG), b"x", at(2), 0, False, 1, 1, b""))
 
 
+@pytest.mark.medium
 async def test_data_moves_to_new_devices_and_leaves_the_old():
     """Two devices join: both rings count until all is there, then the old places are emptied."""
     async with fleet_of(6) as fleet:
@@ -60,6 +61,7 @@ async def test_data_moves_to_new_devices_and_leaves_the_old():
         assert entry.deleted
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("local", [None, [1, 2, 3]], ids=["one machine", "another machine"])
 @pytest.mark.parametrize(("drained", "ends"), [(0, True), (1, False)], ids=["off it", "onto it"])
 async def test_a_move_waits_for_a_full_device_only_to_bring_it_data(monkeypatch, local, drained, ends):
@@ -87,6 +89,7 @@ async def test_a_move_waits_for_a_full_device_only_to_bring_it_data(monkeypatch,
         assert all(fleet.data(number, key) == key for key in KEYS[1:] for number in {1, 2, 3} - {drained})
 
 
+@pytest.mark.medium
 async def test_full_devices_that_keep_a_partition_do_not_hold_up_its_move(monkeypatch):
     """Adding a disk must help when all others are full, and each has missed something."""
     disks = list(ring_of(4, zones=4).disks)
@@ -108,6 +111,7 @@ async def test_full_devices_that_keep_a_partition_do_not_hold_up_its_move(monkey
         assert all(sum(fleet.data(number, key) == key for number in fleet.primaries(key, new)) >= 2 for key in KEYS)
 
 
+@pytest.mark.medium
 async def test_a_move_is_not_done_while_writes_under_the_old_ring_are_too_young_to_copy():
     """However short the operator has made the wait for processes to follow."""
     async with fleet_of(6) as fleet:
@@ -150,6 +154,7 @@ async def test_a_move_is_not_done_while_a_new_primary_is_away():
         assert set(moved) == {2}
 
 
+@pytest.mark.medium
 async def test_a_draining_device_is_emptied():
     """It is in no partition of the new ring, and still connected, since the old ring is in force."""
     async with fleet_of(6) as fleet:
@@ -161,6 +166,7 @@ async def test_a_draining_device_is_emptied():
         assert all(fleet.data(number, key) == key for key in KEYS[1:] for number in fleet.primaries(key, new))
 
 
+@pytest.mark.medium
 async def test_the_part_power_may_change():
     """Partitions of two sizes in force at once: cells hold several of the finer ring's."""
     async with fleet_of(6) as fleet:
@@ -176,6 +182,7 @@ async def test_the_part_power_may_change():
         fleet.check()
 
 
+@pytest.mark.medium
 async def test_rings_are_followed_from_their_file(tmp_path: Path):
     """A newer file is seen; the move is done by itself; the old ring is let go."""
     path = tmp_path / "cluster.ring"
@@ -210,6 +217,7 @@ def half_moved(old: Ring) -> Ring:
     return Ring(part_power=old.part_power, seed=old.seed, epoch=old.epoch + 1, devices=devices, table=table)
 
 
+@pytest.mark.medium
 async def test_a_pause_holds_what_moves_and_nothing_else():
     """A cell about which the rings disagree is left as it is; one that does not move is mended. Resumed, all goes on."""
     async with fleet_of(6) as fleet:
@@ -238,6 +246,7 @@ async def test_a_pause_holds_what_moves_and_nothing_else():
         assert all(fleet.data(6, key) == key for key in moving if 6 in fleet.primaries(key, new))
 
 
+@pytest.mark.medium
 async def test_the_operators_rates_hold_while_something_moves():
     """They cap the replicator's own, in equal shares of the nodes, and end with the move."""
     async with fleet_of(6) as fleet:
@@ -254,6 +263,7 @@ async def test_the_operators_rates_hold_while_something_moves():
         assert fleet.replicator.budget.throttle.caps == (math.inf, math.inf)
 
 
+@pytest.mark.medium
 async def test_a_device_that_was_removed_for_good_is_not_waited_for():
     """Dead, and in no partition or line of the newest ring: what it held is made again, and the move ends."""
     async with fleet_of(6) as fleet:
@@ -271,6 +281,7 @@ async def test_a_device_that_was_removed_for_good_is_not_waited_for():
         assert all(fleet.data(number, key) == key for key in KEYS[1:] for number in fleet.primaries(key, new))
 
 
+@pytest.mark.medium
 async def test_copies_on_the_handoffs_of_a_removed_device_do_not_hold_up_the_move():
     """What was written in the dead device's place goes to the new primaries, and the move ends."""
     async with fleet_of(6) as fleet:
@@ -290,6 +301,7 @@ async def test_copies_on_the_handoffs_of_a_removed_device_do_not_hold_up_the_mov
         assert all(fleet.data(number, key) == b"newer" for key in keys for number in fleet.primaries(key, new))
 
 
+@pytest.mark.medium
 async def test_a_move_does_not_end_while_another_node_has_cells_to_settle():
     """A node whose devices are not concerned sees that others are not done, and goes by that."""
     async with fleet_of(6) as fleet:
@@ -310,6 +322,7 @@ async def test_a_move_does_not_end_while_another_node_has_cells_to_settle():
         assert set(moved) == {2}
 
 
+@pytest.mark.medium
 async def test_a_majority_is_one_under_each_ring():
     """What background work takes for decided is what proxies do."""
     async with fleet_of(6) as fleet:

@@ -51,6 +51,7 @@ def test_handoffs_are_all_the_others_and_start_in_an_unused_domain():
         assert handoffs == list(ring.handoffs(partition))
 
 
+@pytest.mark.medium
 def test_first_handoffs_are_shared_out():
     """Over all partitions no device is the first handoff much more often than another."""
     ring = build_ring(devices(12), 10, 3, seed=4)

@@ -61,6 +61,7 @@ def test_mistakes_are_one_line_and_exit_code_2(arguments: list[str]) -> None:
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.medium
 def test_shown_settings_pass_the_check(tmp_path: Path) -> None:
     """`config show` prints files that `config check` calls good."""
     files = []

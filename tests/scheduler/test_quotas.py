@@ -17,6 +17,7 @@ from scheduler.transactions import quotas
 from tests.scheduler.records.conftest import engine as engine
 
 
+@pytest.mark.medium
 def test_concurrent_transactions_fill_a_quota_exactly(engine: Engine) -> None:
     """The check needs no lock of its caller."""
     with engine.begin() as connection:
@@ -33,6 +34,7 @@ def test_concurrent_transactions_fill_a_quota_exactly(engine: Engine) -> None:
         assert quotas.count(connection, "demo", "security_groups") == 3
 
 
+@pytest.mark.medium
 def test_defaults_keep_their_errors_and_give_way_to_a_limit(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients get the status that earlier releases gave at these defaults."""
     errors = {"images": ErrorKind.QUOTA, "certificates": ErrorKind.CONFLICT, "subnet_pools": ErrorKind.INVALID}

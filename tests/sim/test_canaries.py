@@ -22,6 +22,7 @@ def test_a_bug_on_purpose_is_found(area: str, canary: Canary) -> None:
     assert find_canary(area, canary) is not None
 
 
+@pytest.mark.medium
 def test_a_focus_replaces_what_the_seed_draws() -> None:
     """It reaches the cluster's shape and the workload's choices."""
     result = run_seed(1, RunPlan("keys", busy_s=1.0, faults=False, focus={"machines": 5, "subject": "project"}))
@@ -30,6 +31,7 @@ def test_a_focus_replaces_what_the_seed_draws() -> None:
     assert any("the project" in line for line in result.trace)
 
 
+@pytest.mark.medium
 def test_a_misspelt_focus_is_an_error() -> None:
     """Otherwise its canary would only get slow."""
     with pytest.raises(ValueError, match="subjekt"):

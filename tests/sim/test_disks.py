@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import wraps
 
+import pytest
 import trio
 
 from scheduler.libvirt.calls import ring
@@ -52,6 +53,7 @@ def scripted(script: Callable[[Ring, Managed], Awaitable[None]]) -> Callable[[],
     return test
 
 
+@pytest.mark.medium
 @scripted
 async def test_a_copy_that_has_failed_lately_stands_in_for_an_unreadable_source(hosts: Ring, disk: Managed) -> None:
     """An election leaves such a copy out if it can. It can't if only that copy has a block intact."""
@@ -264,6 +266,7 @@ async def test_an_election_waits_for_the_copy_that_can_confirm_a_hole(hosts: Rin
     assert not disk.guest.unreadable
 
 
+@pytest.mark.medium
 @scripted
 async def test_an_idle_disk_stops_waiting_for_that_copy_too(hosts: Ring, disk: Managed) -> None:
     """No guest keeps its writer open. It must stay all the same, or each new one would wait from the start."""
@@ -298,6 +301,7 @@ async def test_a_second_creation_of_an_id_never_hides_the_first(hosts: Ring, dis
         assert catalog.entries["new"][0].id == first
 
 
+@pytest.mark.medium
 @scripted
 async def test_listings_and_lists_are_sent_as_changes(hosts: Ring, disk: Managed) -> None:
     """One more disk sends one copy and one disk. A peer of an earlier release gets the unchanged copies named."""

@@ -36,6 +36,7 @@ MAY_ASK = {
 """Files that may import threads or time though world.py does not replace it there."""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [3, pytest.param(6, marks=pytest.mark.slow)])
 def test_without_faults_every_answer_is_exact(seed: int) -> None:
     """Clients of a cluster in which nothing breaks see exactly what they wrote, and so does every replica."""
@@ -45,6 +46,7 @@ def test_without_faults_every_answer_is_exact(seed: int) -> None:
     assert not [kind for kind in result.counts if kind.startswith("unanswered")]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3, 4, 7, 12))])
 @pytest.mark.parametrize("area", AREAS)
 def test_faults_break_no_promise(area: str, seed: int) -> None:

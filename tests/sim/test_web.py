@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from unittest.mock import patch
 
+import pytest
+
 from tests.sim.area import Area
 from tests.sim.clients import Action
 from tests.sim.cluster import Lost, SimCluster
@@ -49,6 +51,7 @@ def test_both_applications_serve_one_store() -> None:
     run_script(script)
 
 
+@pytest.mark.medium
 def test_a_request_can_stall_or_die_half_way() -> None:
     """A stalled request ends late, and one whose proxy dies is lost."""
 

@@ -182,6 +182,7 @@ def test_a_migration_that_was_cut_short_goes_on(memory_path: Path) -> None:
     device.close()
 
 
+@pytest.mark.medium
 def test_listing_a_page_and_deleting_it_is_linear(memory_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Over a whole container listings meet each name a few times, however many were deleted before it."""
     device = make_device(memory_path / "d", ROOMY)

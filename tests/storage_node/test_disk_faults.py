@@ -377,6 +377,7 @@ def small_file_system(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", str(tmp_path)], check=True)
 
 
+@pytest.mark.medium
 def test_a_small_file_system_fills_up_is_emptied_and_used_again(small_file_system: Path) -> None:
     """Writes until FULL, deletes all, lets upkeep do its work, and there is room again: what is kept back suffices."""
     settings = DeviceSettings(

@@ -67,6 +67,7 @@ def test_all_source_code_is_covered_at_the_usual_size(files: list[str]) -> None:
     assert [file for file in sources if not any(contains(path, file) for path in covered)] == []
 
 
+@pytest.mark.medium
 def test_each_suite_covers_source_of_the_product(files: list[str]) -> None:
     """No pass at full size outlives a change of every source file."""
     before = dict.fromkeys(files, "old")

@@ -6,6 +6,7 @@ import base64
 import hashlib
 from urllib.parse import quote
 
+import pytest
 import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -153,6 +154,7 @@ def sha256(body: bytes) -> dict[str, str]:
     return {"x-amz-checksum-sha256": base64.b64encode(hashlib.sha256(body).digest()).decode()}
 
 
+@pytest.mark.medium
 @settings(max_examples=12, suppress_health_check=list(HealthCheck))
 @given(st.lists(LIMITS, min_size=1, max_size=4), st.data())
 def test_a_key_does_what_its_restrictions_say(all_limits, data) -> None:

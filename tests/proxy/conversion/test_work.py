@@ -61,6 +61,7 @@ def zone(small):
     return [node for node in small.nodes.values() if node.ring_device.zone == 1]
 
 
+@pytest.mark.medium
 async def test_objects_that_were_stored_during_an_outage_are_encoded_after_it(small):
     await make_bucket(small)
     await small.stop(*zone(small))
@@ -83,6 +84,7 @@ async def test_objects_that_were_stored_during_an_outage_are_encoded_after_it(sm
         assert (await layout_of(small, name), await get(small, name)) == (CODED.layout, DATA)
 
 
+@pytest.mark.medium
 async def test_the_sweep_finds_an_object_whose_writer_died_before_the_queue(small, monkeypatch):
     monkeypatch.setattr(waiting, "SWEEP_PAGE", 2)
     await make_bucket(small)
@@ -100,6 +102,7 @@ async def test_the_sweep_finds_an_object_whose_writer_died_before_the_queue(smal
     assert (await poll(small)).converted == 12
 
 
+@pytest.mark.medium
 async def test_a_bucket_converts_all_versions_but_those_with_a_class(small):
     await make_bucket(small, None)
     await put(small, b"null", DATA)
@@ -121,6 +124,7 @@ async def test_a_bucket_converts_all_versions_but_those_with_a_class(small):
         assert await layout_of(small, b"classed") == NARROW.layout
 
 
+@pytest.mark.medium
 async def test_a_paused_conversion_continues_on_another_converter(small, monkeypatch):
     """Neither the queue nor the sweep converts its objects meanwhile."""
     monkeypatch.setattr(bucket_pass, "SAVE_S", 0.0)
@@ -166,6 +170,7 @@ async def test_a_pass_with_failures_is_repeated(small):
     assert ((await progress_of(small)).state(0), await layout_of(small, b"a")) == ("done", CODED.layout)
 
 
+@pytest.mark.medium
 async def test_uploads_that_outlast_a_conversion_are_not_left_behind(small):
     """A PUT and a multipart upload begin before it, and end after it is done."""
     await make_bucket(small, None)

@@ -22,6 +22,7 @@ def decode(body: bytes, cuts: list[int]) -> tuple[bytes, ChunkedDecoder]:
     return payload, decoder
 
 
+@pytest.mark.medium
 @given(
     chunks=st.lists(st.binary(min_size=1, max_size=60), max_size=6),
     end=st.sampled_from([b"0\r\n\r\n", b"000\r\n\r\n", b"0;last\r\nX-T: a\r\nY:\r\n\r\n"]),

@@ -61,6 +61,7 @@ async def test_lone_requests_and_other_servers_have_no_stages(count: int, cohort
 _STEP = st.sampled_from([*range(stages.STAGE_COUNT), "wait", "wait", "time out", "fail"])
 
 
+@pytest.mark.medium
 @given(st.lists(st.lists(_STEP, max_size=5), min_size=6, max_size=6))
 def test_any_mix_of_stages_and_waits_keeps_requests_apart(plans: list[list[int | str]]) -> None:
     """Each request keeps its context variables, cancel scopes and errors, pipelined or not."""

@@ -193,6 +193,7 @@ async def test_several_access_keys(town: Town) -> None:
         await town.here.add_user("p", "v", access_key=key, secret_key="s" * 20)
 
 
+@pytest.mark.medium
 async def test_a_new_key_works_at_once_everywhere(town: Town) -> None:
     """Also at a process that has the user's record of before in its cache."""
     old = await town.here.add_user("p", "u")
@@ -201,6 +202,7 @@ async def test_a_new_key_works_at_once_everywhere(town: Town) -> None:
     assert (await town.there.by_access_key(key))[1] == secret
 
 
+@pytest.mark.medium
 async def test_a_key_is_refused_everywhere_within_seconds(town: Town) -> None:
     """Disabled or removed here, it ends at another process five seconds later, however it was asked for in between."""
     new = await town.here.add_user("p", "u")

@@ -190,6 +190,7 @@ async def test_a_role_that_an_earlier_release_left_reaches_no_new_project(world:
     assert [grant.project for grant in await world.members.grants()] == ["main"]
 
 
+@pytest.mark.medium
 async def test_random_changes_against_a_model(world: World) -> None:
     """After every change a key has the model's role, and the fields that version 0.1 reads give no more."""
     made, random = await world.identity.add_user("main", "ada"), Random(16)

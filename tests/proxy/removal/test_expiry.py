@@ -266,6 +266,7 @@ async def test_a_minority_of_devices_may_be_away(cluster: SmallCluster) -> None:
     assert await names(store) == [b"y"]
 
 
+@pytest.mark.medium
 async def test_an_old_version_that_has_ended_says_nothing_of_a_newer_one() -> None:
     """Only a device that has missed an overwrite is at hand: that its version is over does not mean that none is there."""
     async with small_cluster(local=False) as cluster:

@@ -131,6 +131,7 @@ async def test_a_noncurrent_null_version_does_not_take_its_successor_along():
         assert (await store.open_object(*target, newest=True)).small == b"new"
 
 
+@pytest.mark.medium
 async def test_removing_a_lone_marker_leaves_a_write_on_handoffs_listed():
     """The marker is overwritten on handoffs while a rule deletes it."""
     async with with_rules(Rule("markers", expired_delete_marker=True), devices=9) as (site, store):
@@ -150,6 +151,7 @@ async def test_removing_a_lone_marker_leaves_a_write_on_handoffs_listed():
         assert (await walk(daemon), await names(store)) == (1, [target.name])
 
 
+@pytest.mark.medium
 async def test_a_null_version_that_a_later_row_hides_is_listed_again():
     """The null version expires while it is overwritten on handoffs. The name has no other version to audit."""
     async with with_rules(MONTH, devices=9) as (site, store):
@@ -186,6 +188,7 @@ async def test_noncurrent_days_count_from_the_marker(mode):
         assert await walk(store) == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mode", [ENABLED, SUSPENDED])
 async def test_an_object_that_was_brought_back_expires_again(mode):
     """The tombstone of the first marker does not block the second."""

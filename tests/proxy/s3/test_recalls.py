@@ -114,6 +114,7 @@ async def test_a_client_of_the_previous_release_can_not_confirm(devices_clock, m
         assert earlier.store.cached_settings(ACCOUNT, b"bucket") is not None
 
 
+@pytest.mark.medium
 async def test_a_change_waits_out_the_caches_if_a_primary_is_out_of_reach(devices_clock, monkeypatch):
     """That device may have clients that the others lack."""
     async with two_proxies(devices_clock) as (site, _, _):
@@ -203,6 +204,7 @@ async def test_a_recall_covers_the_listing_of_versions(devices_clock):
         assert (await second.s3("PUT", "/bucket/key", b"again")).status == 200
 
 
+@pytest.mark.medium
 async def test_an_account_is_recalled_too(devices_clock):
     """Its cached settings end, and those of its containers stay."""
     async with two_proxies(devices_clock) as (_, first, second):

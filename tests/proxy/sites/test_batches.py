@@ -119,6 +119,7 @@ async def test_the_source_keeps_to_the_limits(here, peer):
     assert await here.differences() == []
 
 
+@pytest.mark.medium
 async def test_a_denied_key_fails_alone(here, peer):
     """It gets the target's own reason, and no row in the ledger."""
     await linked(here, peer)
@@ -137,6 +138,7 @@ async def test_a_denied_key_fails_alone(here, peer):
     assert await peer.history("a") == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "answer", [Reply(413), Reply(200, {}, b"<html/>"), Reply(200, {}, pack([(200, "", "")])), None]
 )
@@ -156,6 +158,7 @@ async def test_objects_go_alone_after_a_failed_batch(here, peer, answer):
     assert [await peer.history(key) for key in KEYS] == [[key.encode()] for key in KEYS]
 
 
+@pytest.mark.medium
 async def test_an_older_target_gets_no_batch(here, peer):
     """Its upgrade then starts no new comparison."""
     with patch("proxy.s3.objects.replicas.has_format_4", return_value=False):
@@ -169,6 +172,7 @@ async def test_an_older_target_gets_no_batch(here, peer):
     assert (writes(here), (await here.status()).progress) == (["POST"], before)
 
 
+@pytest.mark.medium
 async def test_a_row_from_a_clock_that_is_ahead_is_replaced(here, peer):
     """Another node has recorded the key's earlier copy."""
     await linked(here, peer, versions=False)
@@ -182,6 +186,7 @@ async def test_a_row_from_a_clock_that_is_ahead_is_replaced(here, peer):
     assert {await here.status_header(key) for key in KEYS} == {"COMPLETED"}
 
 
+@pytest.mark.medium
 async def test_a_late_version_does_not_replace_the_listed_one(here, peer):
     """Clients of the target have written one key since, and written and deleted another."""
     await linked(here, peer)

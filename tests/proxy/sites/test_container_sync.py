@@ -58,6 +58,7 @@ async def test_both_directions(here, peer, pair):
     assert (await shown(a), await b.names("c")) == ((None, "secret"), ["new"])
 
 
+@pytest.mark.medium
 async def test_an_assembled_copy_compares_as_the_same(here, peer, pair):
     """A static large object of small segments has another ETag at the target, and neither site calls that a difference."""
     a, b = pair
@@ -167,6 +168,7 @@ async def test_other_links_stay(here, pair):
         assert (links[0], len(links)) == (own, count)
 
 
+@pytest.mark.medium
 async def test_archives(here, peer, pair):
     """Each site archives what it replaces, and a deletion that comes back adds no second marker."""
     a, b = pair

@@ -33,6 +33,7 @@ def on_handoffs(site):
         yield missed
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("versions", "after"), [(True, [b"1", b"2"]), (False, [b"2"])])
 async def test_changes_on_handoffs_follow_without_a_comparison(peer, versions, after):
     """A PUT and a DELETE that the daemon can't see yet are kept until the primaries have them."""

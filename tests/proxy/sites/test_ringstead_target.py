@@ -77,6 +77,7 @@ async def test_a_hold_can_be_released_at_one_site_after_the_other(here, peer):
     assert [(await site.head_object(Key="k"))["ObjectLockLegalHoldStatus"] for site in (here, peer)] == ["OFF", "OFF"]
 
 
+@pytest.mark.medium
 async def test_replicas_travel_on_but_not_in_a_circle(here, peer):
     """A third site, or one that was built anew, gets them too."""
     async with running_site() as third:

@@ -32,6 +32,7 @@ async def refusal(site, written):
     return "{Code} {Message}".format(**raised.value.response["Error"])
 
 
+@pytest.mark.medium
 async def test_a_configuration_reads_back_and_takes_effect(pair):
     """Also its switch for existing objects, until it is deleted."""
     here, there = pair

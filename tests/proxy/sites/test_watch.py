@@ -19,6 +19,7 @@ async def links(here, peer):
     return watch.LinkWatch(here.sites)
 
 
+@pytest.mark.medium
 async def test_links_are_renewed_in_turn(here, links, monkeypatch):
     """The first poll reads all links and later ones the oldest, without a request to the remote."""
     monkeypatch.setattr(watch, "RENEWED_PER_POLL", 1)

@@ -343,6 +343,7 @@ async def test_no_marker_of_a_rule_replaces_a_null_version_before_its_copy(here,
     assert await here.history("k") == [b"1"]
 
 
+@pytest.mark.medium
 async def test_a_null_copy_stays_while_another_version_shares_it(here, plain):
     """MinIO keeps no versions of a key that ends in a slash."""
     await here.create()

@@ -257,6 +257,7 @@ async def test_a_rule_that_meets_a_lock_leaves_no_ballot(small):
     assert (await change(small, version, hold="OFF")).metadata[LEGAL_HOLD] == "OFF"
 
 
+@pytest.mark.medium
 async def test_changes_of_a_busy_object_all_succeed(small):
     """Many at once, while other clients overwrite it."""
     await stored(small, {})

@@ -444,6 +444,7 @@ async def test_an_object_whose_container_is_gone_is_deleted_all_the_same(cluster
         await get(store, b"x")
 
 
+@pytest.mark.medium
 async def test_handoffs_that_do_not_know_a_container_do_not_end_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its devices go while it is being made known to the handoffs: a row that these refuse is no "no such container"."""
     async with small_cluster(local=False) as cluster:
@@ -544,6 +545,7 @@ async def test_what_is_still_shown_is_taken_out(cluster: SmallCluster) -> None:
     assert await names(store) == [b"ghost"]
 
 
+@pytest.mark.medium
 async def test_a_row_that_could_not_be_written_comes_later(cluster: SmallCluster) -> None:
     """An object whose container's devices take no row is an error to its client, and listed once they do."""
     store = cluster.store
@@ -564,6 +566,7 @@ async def test_a_row_that_could_not_be_written_comes_later(cluster: SmallCluster
     assert (statistics.backlog, statistics.written, statistics.left) == (0, 1, 0)
 
 
+@pytest.mark.medium
 async def test_a_row_that_fails_during_the_retry_of_an_earlier_one_comes_too(cluster: SmallCluster) -> None:
     """The retry has read the first version, and must not count for the second."""
     store = cluster.store

@@ -294,6 +294,7 @@ async def test_conditional_writes_of_large_objects(cloud: Cloud) -> None:
     assert (await cloud.ask("DELETE", "c/big", if_match=ETAG)).status == 204
 
 
+@pytest.mark.medium
 async def test_a_deletion_with_segments_that_broke_off_can_be_repeated(cloud: Cloud) -> None:
     """Whoever dies amid ?multipart-manifest=delete leaves the manifest as long as there are segments."""
     step, died = 0, True
@@ -364,6 +365,7 @@ async def test_s3_reads_inline_data(cloud: Cloud) -> None:
     assert (data, info.etag[-2:]) == (b"head" + PIECES[0] + b"tail", "-3")
 
 
+@pytest.mark.medium
 async def test_inline_data_up_to_the_size_of_a_manifest(cloud: Cloud) -> None:
     """Megabytes of it are stored, read and replaced; a longer manifest is 413."""
     await cloud.put("c/o")

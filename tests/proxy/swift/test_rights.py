@@ -306,6 +306,7 @@ async def test_web_pages(cloud: Cloud) -> None:
     assert (await cloud.ask("GET", "c/o", origin=other)).headers["access-control-allow-origin"] == "*"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("path", ["/auth/v1.0", "/v1.0", "/auth"])
 async def test_logging_in(cloud: Cloud, path: str) -> None:
     """Name and password for a token and an address made of the Host that was used."""

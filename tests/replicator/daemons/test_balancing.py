@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ring.builder.move_preview import preview
 from ring.builder.new_ring import build_ring
 from ring.layouts import Groups
@@ -12,6 +14,7 @@ from tests.support.moved_groups import bodies_in_moved_groups, unequal
 from tests.support.small_cluster import ring_devices, small_cluster
 
 
+@pytest.mark.medium
 async def test_balancing_copies_one_fragment_of_a_changed_group():
     """Bodies are readable under either ring all the time, the move waits for them, and each index ends in its position."""
     new = build_ring(unequal(ring_devices(7)), part_power=6, replicas=3, seed=5, epoch=3)

@@ -56,6 +56,7 @@ async def unmounted(count: int) -> AsyncIterator[tuple[SmallCluster, DaemonNode,
             yield small, daemons, nodes
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", [3, 2], ids=["all", "all but one that missed the write"])
 async def test_nothing_is_freed_or_written_until_the_disks_are_back(count: int) -> None:
     """The record is not reported missing, its body stays, and the object is whole when the disks are mounted again."""
@@ -100,6 +101,7 @@ async def test_no_write_slips_in_when_replacements_connect() -> None:
         assert set(lost) == {True}
 
 
+@pytest.mark.medium
 async def test_an_accepted_loss_ends_the_filling() -> None:
     """The devices are compared first. Then the object is missing, and its body is unused."""
     async with unmounted(3) as (small, daemons, nodes):

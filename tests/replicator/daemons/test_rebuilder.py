@@ -199,6 +199,7 @@ async def test_only_the_leader_repairs_until_another_node_takes_over():
             assert all_at_home(small)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("only_bodies", [False, True])
 async def test_a_ring_move_copies_fragments_and_waits_for_them(only_bodies):
     """Nothing is decoded or moved while the move is paused, and it is not done before the drained device is empty."""

@@ -145,6 +145,7 @@ async def test_a_container_that_no_account_lists_is_listed() -> None:
         assert [item.name for item in listing.items] == [b"orphan"]  # type: ignore[union-attr]
 
 
+@pytest.mark.medium
 async def test_a_creation_on_one_replica_is_not_listed() -> None:
     """It may be lost with that replica, and nothing would remove its row. Once a majority has it, it is listed."""
     async with small_cluster(3) as small:

@@ -142,6 +142,7 @@ async def test_https_at_the_same_port(tmp_path):
             assert (await secure.get(f"{url}/compute/where")).json()["url"] == url
 
 
+@pytest.mark.medium
 async def test_the_audit_log_does_not_search_for_old_entries_at_each_write(tmp_path, monkeypatch):
     """After a search that found none, it pauses for a minute."""
     searches, page = [], RowTable.page

@@ -82,6 +82,7 @@ async def add_server(cloud, key, name, created_s=0.0, project="demo", **first_bo
     await transact(cloud, add)
 
 
+@pytest.mark.medium
 async def test_a_subnet_takes_a_service_address_while_it_has_dhcp(api, hosts):
     """The address makes way for a new gateway, goes to no port, and does not keep the subnet from being deleted."""
     neutron = await api.user()
@@ -112,6 +113,7 @@ async def test_a_subnet_takes_a_service_address_while_it_has_dhcp(api, hosts):
     assert await transact(api.cloud, lambda c: store.count_of(c, AddressRecord)) == 0
 
 
+@pytest.mark.medium
 async def test_a_subnet_may_have_no_pools_and_a_port_no_address(api):
     """Heat empties both lists; named addresses still work, and other changes leave the pools empty."""
     neutron = await api.user()
@@ -129,6 +131,7 @@ async def test_a_subnet_may_have_no_pools_and_a_port_no_address(api):
     assert (await post(neutron, PORTS, **lan))["fixed_ips"][0]["ip_address"] == "10.0.0.71"
 
 
+@pytest.mark.medium
 async def test_bad_routes_and_modes_are_refused(api):
     """Each with its reason, and no subnet is left."""
     neutron = await api.user()
@@ -156,6 +159,7 @@ async def test_bad_routes_and_modes_are_refused(api):
     assert (await neutron.get(SUBNETS)).json()["subnets"] == []
 
 
+@pytest.mark.medium
 async def test_slaac_ports_have_the_address_of_their_mac_and_the_router_advertises(api, hosts):
     """No other address can be chosen, but the router takes the gateway's."""
     neutron = await api.user()
@@ -176,6 +180,7 @@ async def test_slaac_ports_have_the_address_of_their_mac_and_the_router_advertis
     assert (planned.slaac, plan.routers[router["id"]].inside[0].advertised) == (True, (planned,))
 
 
+@pytest.mark.medium
 async def test_dhcp_is_the_default_only_on_overlays(cloud):
     """A provider network has it on request, and a plain bridge never."""
     assert (await create(cloud)).subnets[0].service_address == "10.0.0.2"
@@ -189,6 +194,7 @@ async def test_dhcp_is_the_default_only_on_overlays(cloud):
         await cloud.ask(networks.UpdateSubnet("plain", "demo", change=required))
 
 
+@pytest.mark.medium
 async def test_a_stored_wish_takes_no_address(cloud, tmp_path):
     """Not for a subnet of release 0.2 when it is changed, and not on XCP-ng."""
     [old] = (await create(cloud, "wire", pool_network="br0")).subnets
@@ -201,6 +207,7 @@ async def test_a_stored_wish_takes_no_address(cloud, tmp_path):
         assert (subnet.record.dhcp_asked, subnet.used_count) == (True, 0)
 
 
+@pytest.mark.medium
 async def test_the_metadata_address_goes_to_no_port(api):
     """Neither by allocation nor by request."""
     await transact(api.cloud, lambda c: store_settings(c, GuestServicesRecord(metadata_address="10.0.0.3")))

@@ -209,6 +209,7 @@ async def test_lists_filter_sort_and_page(api: ServedApi) -> None:
         assert (await alice.get(f"{IMAGES}?{query}")).status_code == 400
 
 
+@pytest.mark.medium
 async def test_a_running_upload_of_a_volume_counts_against_the_limit(api: ServedApi, monkeypatch) -> None:
     """A file can't take the room that the volume's image is about to fill."""
     alice = await api.user()
@@ -219,6 +220,7 @@ async def test_a_running_upload_of_a_volume_counts_against_the_limit(api: Served
     assert "does not fit" in (await upload(alice, await queue(alice, "file"), DISK)).text
 
 
+@pytest.mark.medium
 async def test_an_image_says_that_its_signature_is_not_verified(api: ServedApi) -> None:
     """Glance would refuse this file. Other images have no such field."""
     alice = await api.user()

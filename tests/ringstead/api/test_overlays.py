@@ -67,6 +67,7 @@ async def post(client, path, **fields):
     return answer.json()[noun]
 
 
+@pytest.mark.medium
 async def test_a_port_on_a_network_without_a_subnet_has_no_address(api):
     """As in Neutron, it gets none when a subnet is added, but it can ask for one."""
     neutron = await api.user()
@@ -82,6 +83,7 @@ async def test_a_port_on_a_network_without_a_subnet_has_no_address(api):
     assert (await neutron.delete(f"{NETWORKS}/{network['id']}")).status_code == 204
 
 
+@pytest.mark.medium
 async def test_members_get_overlays_with_security_groups_and_the_same_addresses(api, hosts):
     """Each has its own VNI, IPv4 and IPv6. Deleting one takes it from the hosts."""
     neutron, made = await api.user(), []
@@ -102,6 +104,7 @@ async def test_members_get_overlays_with_security_groups_and_the_same_addresses(
     assert list(hosts[1].plan.networks) == [other.id]
 
 
+@pytest.mark.medium
 async def test_the_network_api_refuses_what_hosts_or_rights_do_not_allow(api):
     """And an unused network's MTU can change within the same limits."""
     neutron = await api.user()
@@ -127,6 +130,7 @@ async def test_the_network_api_refuses_what_hosts_or_rights_do_not_allow(api):
     assert "quota" in (await neutron.post(NETWORKS, json={"network": {}})).text
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("address", "underlay", "mtu"), [("192.0.2.2", 1400, 1350), ("2001:db8::2", 1500, 1430)])
 async def test_the_mtu_fits_the_smallest_host(hosts, cloud_of, address, underlay, mtu):
     """A network with a larger one excludes that host, and says why."""
@@ -138,6 +142,7 @@ async def test_the_mtu_fits_the_smallest_host(hosts, cloud_of, address, underlay
     assert obstacle.startswith(f"host h2 carries at most {mtu} bytes")
 
 
+@pytest.mark.medium
 async def test_provider_networks_are_in_the_plan_with_their_device(hosts, cloud_of):
     """A host without VLAN devices or a network agent is excluded, except from a plain bridge without protection."""
     hosts[0].status, hosts[0].bridges = replace(hosts[0].status, makes_vlans=True), ("br0", "br1", SWITCHED)
@@ -162,6 +167,7 @@ async def test_provider_networks_are_in_the_plan_with_their_device(hosts, cloud_
     ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("feature", "update", "used", "unused"),
     [
@@ -215,6 +221,7 @@ async def test_bad_networks_are_refused_with_the_reason(cloud_of):
         assert [each.name for each in inventory.networks if each.uuid == network_of(inventory, "", "h1")] == ["br0"]
 
 
+@pytest.mark.medium
 async def test_security_groups_are_the_usual_protection_only_here(cloud_of, tmp_path):
     """An XCP-ng cluster keeps its defaults, and has no overlays."""
     request = networks.CreateNetwork("lan", "demo", usual_on_libvirt=True)
@@ -233,6 +240,7 @@ async def test_security_groups_are_the_usual_protection_only_here(cloud_of, tmp_
                 await create(cloud, "other", **wanted)
 
 
+@pytest.mark.medium
 async def test_a_damaged_record_is_left_out_alone_and_reported(hosts, cloud_of):
     """The other ports, rules and networks stay in the plan."""
     async with cloud_of() as cloud:
@@ -257,6 +265,7 @@ async def test_a_damaged_record_is_left_out_alone_and_reported(hosts, cloud_of):
     assert "MTU 1 is outside" in problems["broken"][0]
 
 
+@pytest.mark.medium
 async def test_commands_create_overlays_and_show_the_hosts_problems(hosts, cloud_of, memory_path, monkeypatch):
     """A protection that is named stays, also if it is the default elsewhere."""
     monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "controller")
@@ -279,6 +288,7 @@ async def test_commands_create_overlays_and_show_the_hosts_problems(hosts, cloud
     assert re.search(rf"(?s)overlay, VNI {lan['vni']}.*MTU +1450.*problem +host h2: nft failed", shown), shown
 
 
+@pytest.mark.medium
 async def test_lists_of_networks_and_subnets_fit_80_columns(hosts, cloud_of, memory_path, monkeypatch):
     """With IPv6, several name servers and a host's problem. Nothing is cut, and a pipe and `--json` get all."""
     monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "controller")
@@ -309,6 +319,7 @@ def test_a_vni_that_is_taken_is_passed_over():
     assert free_vni("id", {first, first + 1}) == first + 2 != free_vni("other", ())
 
 
+@pytest.mark.medium
 async def test_a_disabled_host_is_told_to_hand_its_routers_over(hosts, cloud_of):
     """All hosts get this in the plan."""
     async with cloud_of() as cloud:

@@ -89,6 +89,7 @@ def ports(first, last):
     return {"port_range_min": first, "port_range_max": last}
 
 
+@pytest.mark.medium
 async def test_groups_take_everyday_rules(api, hosts, alice):
     """Those of Kubernetes installers and more. Each is in the plan when it is answered, and reads back as it was sent."""
     group = await group_with_server(api, hosts, alice)
@@ -125,6 +126,7 @@ async def test_groups_take_everyday_rules(api, hosts, alice):
     assert made["id"] not in {rule.id for rule in hosts[0].plan.groups[group].rules}
 
 
+@pytest.mark.medium
 async def test_rules_are_validated_as_in_neutron(alice):
     """Another spelling of a rule is a duplicate. A group has at most 1,000 rules."""
     group = await alice.create("security_group", name="web", stateful=True)
@@ -156,6 +158,7 @@ async def test_rules_are_validated_as_in_neutron(alice):
     await alice.create("security_group", 400, name="other", stateful=False)
 
 
+@pytest.mark.medium
 async def test_the_default_group_has_neutrons_rules(alice):
     """All egress, and ingress from its members, for both IP versions."""
     [group] = (await alice.send("GET", "security-groups"))["security_groups"]
@@ -165,6 +168,7 @@ async def test_the_default_group_has_neutrons_rules(alice):
     assert group["stateful"]
 
 
+@pytest.mark.medium
 async def test_a_rule_change_reads_no_ports_and_reports_a_host_that_lacks_it(api, hosts, alice, monkeypatch):
     """The host of the group's server is known without them."""
     group, statements = await group_with_server(api, hosts, alice), []
@@ -194,6 +198,7 @@ async def test_a_rule_change_reads_no_ports_and_reports_a_host_that_lacks_it(api
     assert "a host has a problem" in refused["message"]
 
 
+@pytest.mark.medium
 async def test_address_pairs_and_port_security(api, hosts, alice):
     """Hosts follow each change, and Neutron's conflicts are refused."""
     network, _ = await alice.lan()
@@ -229,6 +234,7 @@ async def test_address_pairs_and_port_security(api, hosts, alice):
     await alice.create("port", 400, **bare, security_groups=port["security_groups"])
 
 
+@pytest.mark.medium
 async def test_only_the_operator_loosens_a_port_on_anothers_network(alice, root):
     """Its owner may tighten it again."""
     network = (await root.create("network", shared=True))["id"]
@@ -244,6 +250,7 @@ async def test_only_the_operator_loosens_a_port_on_anothers_network(alice, root)
         await alice.update("port", port, **tight)
 
 
+@pytest.mark.medium
 async def test_a_ports_policy_replaces_its_networks(api, hosts, alice, root):
     """Members use shared policies and their project's, but change none. A policy in use stays."""
 
@@ -287,6 +294,7 @@ async def test_a_ports_policy_replaces_its_networks(api, hosts, alice, root):
     assert "plain bridge" in (await alice.update("network", plain.record.id, 409, qos_policy_id=shared))["message"]
 
 
+@pytest.mark.medium
 async def test_ec2_has_the_same_rules(api):
     """A new group allows all egress. Each rule reads back as it was given, and is revoked by the same words."""
     ec2 = await ec2_of(api)
@@ -347,6 +355,7 @@ async def test_openstackclient(api, hosts, root, tmp_path):
     await trio.to_thread.run_sync(use)
 
 
+@pytest.mark.medium
 async def test_commands(api, hosts, alice, tmp_path_factory):
     """`security-group`, `port` and `qos` change the plan, and bad input gets one line."""
     group, data = await group_with_server(api, hosts, alice), tmp_path_factory.mktemp("d")
@@ -400,6 +409,7 @@ async def test_commands(api, hosts, alice, tmp_path_factory):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.medium
 async def test_a_port_is_in_a_limited_number_of_groups(api, hosts, alice, monkeypatch):
     """Whether they come at once or one after the other."""
     monkeypatch.setattr("scheduler.networks.ports.GROUPS_MAX", 2)

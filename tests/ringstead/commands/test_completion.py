@@ -99,6 +99,7 @@ def test_completion_without_a_cluster(complete, capsys, line, expected):
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.medium
 def test_every_command_completes_its_options(complete):
     """Each real command has a stand-in, and each exception in the table of kinds is about a real command."""
     commands = dict(every_command(cli))

@@ -65,6 +65,7 @@ def test_the_key_comes_from_a_file_or_the_environment(tmp_path: Path, monkeypatc
         opened(file)
 
 
+@pytest.mark.medium
 def test_a_changed_file_is_refused_before_it_is_parsed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """That holds for each byte of the header, and for cuts at and between chunks."""
     good = sealed()
@@ -109,6 +110,7 @@ def test_a_plain_archive_cannot_pass_for_an_encrypted_one(tmp_path: Path, monkey
         opened(tmp_path)
 
 
+@pytest.mark.medium
 def test_the_database_is_neither_limited_nor_held_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only files and records count towards the limit."""
     monkeypatch.setattr(archive, "BYTES_MAX", 1024**2)

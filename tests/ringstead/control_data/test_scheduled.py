@@ -73,6 +73,7 @@ async def rig_of(folder: Path, backups: int = 0) -> AsyncIterator[Rig]:
         yield rig
 
 
+@pytest.mark.medium
 async def test_only_what_this_life_of_the_cluster_wrote_is_pruned(tmp_path: Path) -> None:
     """Backups from before a restore stay, as do another cluster's and other files. The numbers go on."""
     async with rig_of(tmp_path, 3) as rig:
@@ -108,6 +109,7 @@ class Lying(Folder):
         (self.path / name).write_bytes(b"backuq")
 
 
+@pytest.mark.medium
 async def test_a_bad_write_is_reported_and_removed_and_prunes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -125,6 +125,7 @@ def test_only_a_missing_interface_on_all_nodes_is_a_finding() -> None:
     assert [each.subject for each in netboot_findings({"a": {}, "b": without})] == ["interface"]
 
 
+@pytest.mark.medium
 async def test_replaced_and_unfinished_builds_are_deleted_hours_later() -> None:
     """Until then they can be read, and an unfinished one never becomes the installer."""
 

@@ -49,6 +49,7 @@ def copy_of(original: DataDirectory, name: str) -> DataDirectory:
     return DataDirectory(path)
 
 
+@pytest.mark.medium
 def test_a_copy_proves_another_key(original: DataDirectory) -> None:
     """Its own after each copying; what is sealed at rest can be read as before. The original is as it was."""
     copy = copy_of(original, "copy")
@@ -134,6 +135,7 @@ def test_the_console_of_a_copy_follows_its_port(original: DataDirectory) -> None
     assert int(api_url(original).rpartition(":")[2]) > port
 
 
+@pytest.mark.medium
 def test_no_promotion_beside_the_running_original(original: DataDirectory) -> None:
     """Both would drive the same pools."""
     copy = copy_of(original, "copy")

@@ -51,6 +51,7 @@ def test_what_is_missing_is_counted_by_zone() -> None:
     assert missing_devices(present, 2, 1, 7444, []) == []
 
 
+@pytest.mark.medium
 def test_services_follow_the_rings_in_force(directory: DataDirectory) -> None:
     """A device that comes gets settings; one that goes keeps them until no ring in force has it; its folder stays."""
     assert follow_rings(directory) == ([], [])
@@ -81,6 +82,7 @@ def opens_as_replacement(directory: DataDirectory, name: str) -> bool:
         return is_replacement(device.filling)
 
 
+@pytest.mark.medium
 def test_a_new_cluster_makes_each_device_once(directory: DataDirectory) -> None:
     """That holds for a device that is added later, too."""
     follow_rings(directory)
@@ -94,6 +96,7 @@ def test_a_new_cluster_makes_each_device_once(directory: DataDirectory) -> None:
             opens_as_replacement(directory, name)
 
 
+@pytest.mark.medium
 def test_an_earlier_cluster_fills_an_emptied_device_as_a_replacement(directory: DataDirectory) -> None:
     """It knows that although the disk is missing at its first start with a record. An added device replaces nothing."""
     for path in directory.config_dir.glob("storage-*.toml"):

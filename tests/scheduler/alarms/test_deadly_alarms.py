@@ -21,6 +21,7 @@ class Death(BaseException):
     """Nothing catches it, and the open transaction is rolled back."""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("where", ["evaluation", "action", "event"])
 async def test_a_deadly_alarm_is_disabled_and_the_others_work(rig, mock_clock, monkeypatch, where):
     """Its owner and the operator are told. Enabling it ends the hold, and a calm controller writes no attempts."""

@@ -68,6 +68,7 @@ def test_a_manifest_is_read_in_parts():
     assert decode(encode(manifest), "good") == manifest
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "parts",
     [{"server": {"a": EMPTY_LISTS}}, {"blocks": [{1: EMPTY_LISTS}]}, {"more": EMPTY_LISTS}],

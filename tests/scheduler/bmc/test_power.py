@@ -101,6 +101,7 @@ def service(tmp_path: Path) -> Iterator[Service]:
         server.shutdown()
 
 
+@pytest.mark.medium
 async def test_only_off_is_off(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
     """An accepted order confirms nothing; a machine that is off gets no order."""
     with monkeypatch.context() as patch:

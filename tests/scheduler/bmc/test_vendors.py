@@ -137,6 +137,7 @@ class Failing(Board):
         return self.as_task(fail)
 
 
+@pytest.mark.medium
 async def test_a_failed_task_gives_its_reason() -> None:
     """The reason is one printable line."""
     with serving(Failing()) as login:
@@ -145,6 +146,7 @@ async def test_a_failed_task_gives_its_reason() -> None:
                 await request()
 
 
+@pytest.mark.medium
 async def test_a_task_that_cannot_be_read_does_not_fail_a_fence() -> None:
     """The power goes off a moment later."""
 
@@ -230,6 +232,7 @@ async def test_older_ciphers_do_not_weaken_the_check_of_the_certificate() -> Non
         assert not (await power.try_login(replace(login, verify=f"pin:{str(refused.value).split()[-1]}")))[1]
 
 
+@pytest.mark.medium
 async def test_a_bmc_without_a_common_cipher_is_not_called_silent() -> None:
     """The error names the way out."""
     board = Board()

@@ -13,6 +13,7 @@ from scheduler.records.schema import open_database, sqlite_url
 from tests.scheduler.claims.test_claims import GIB, server, volume
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.cluster)])
 def test_hours_are_exact_through_retries_moves_and_growth(kind, request, tmp_path):
     """A repeated or refused request and a move add nothing; growth counts from its moment."""

@@ -1,5 +1,6 @@
 """Finding changes by identity."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,6 +10,7 @@ OBJECTS = [[] for _ in range(12)]
 SOME = st.lists(st.sampled_from(range(len(OBJECTS))), unique=True)
 
 
+@pytest.mark.medium
 @given(SOME, SOME)
 def test_only_the_objects_that_one_side_lacks_are_returned(old, new):
     """Neither their order nor their equality matters."""

@@ -57,6 +57,7 @@ def read_with_cloud_init(drive: bytes, folder: Path) -> list[Any]:
     return [found["cidata"], found["config-2"]]
 
 
+@pytest.mark.medium
 @needs_cloud_init
 async def test_cloud_init_reads_the_drive_in_the_pool(tmp_path: Path) -> None:
     """Both data sources find the host name, each key once, the user data and the VM's NIC."""
@@ -77,6 +78,7 @@ async def test_cloud_init_reads_the_drive_in_the_pool(tmp_path: Path) -> None:
         }
 
 
+@pytest.mark.medium
 @needs_cloud_init
 def test_cloud_init_renders_static_addresses(tmp_path: Path) -> None:
     """IPv4 and IPv6 on several NICs, one default route for each family, and words that YAML would take for other types."""
@@ -118,6 +120,7 @@ def test_the_largest_drive_fits() -> None:
         assert config_drive(guest).size_bytes == 4 << 20
 
 
+@pytest.mark.medium
 async def test_the_drive_goes_with_its_server(tmp_path: Path) -> None:
     """Through a revert and a move to another pool, and away with it; a server that is told nothing has none."""
     async with served_cloud(tmp_path) as cloud:
@@ -135,6 +138,7 @@ async def test_the_drive_goes_with_its_server(tmp_path: Path) -> None:
         assert await cloud.controller.read(lambda c: store.all_of(c, FirstBootRecord)) == []
 
 
+@pytest.mark.medium
 async def test_a_refused_first_boot_leaves_no_server(tmp_path: Path) -> None:
     """Another project's key pair, a damaged key, a bad host name and broken YAML are refused at once."""
     async with served_cloud(tmp_path) as cloud:

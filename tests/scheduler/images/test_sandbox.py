@@ -52,6 +52,7 @@ def test_it_has_no_network(run):
         assert b"socket: Function not implemented" in run(f": >/dev/tcp/127.0.0.1/{server.getsockname()[1]}").stderr
 
 
+@pytest.mark.medium
 def test_memory_output_and_processor_time_are_limited(run, tmp_path):
     """Even root cannot raise the limits."""
     assert int(run("ulimit -v unlimited; ulimit -v").stdout) << 10 == sandbox.MEMORY_BYTES_MAX

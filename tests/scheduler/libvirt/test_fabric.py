@@ -116,6 +116,7 @@ async def test_a_slow_comparison_neither_delays_nor_undoes_a_rule_change(autojum
     assert (allowed(hosts[0]), len(hosts[0].changes)) == (2, sent)
 
 
+@pytest.mark.medium
 async def test_idle_controllers_send_nothing(autojump_clock, hosts, records):
     """Two of them recognise each other's plan, and only read the status now and then."""
     async with controller(hosts, Source(records)) as one, controller(hosts, Source(records)):
@@ -333,6 +334,7 @@ async def test_a_fenced_host_has_no_vote_and_learns_of_its_fencing(autojump_cloc
     ]
 
 
+@pytest.mark.medium
 async def test_two_controllers_agree_on_a_fencing_that_one_of_them_missed(autojump_clock, hosts, records):
     """Otherwise they would undo each other's plans for good, and the host would forget its voters each time."""
     notes, records.plan = MemoryNotes(), replace(records.plan, routers={"edge": Router("edge")})

@@ -32,6 +32,7 @@ def disk(tmp_path_factory):
     return path.read_bytes()
 
 
+@pytest.mark.medium
 def test_an_imported_tpm_works_unless_it_is_cut_short(disk):
     """swtpm finds the endorsement key in what was taken from the disk."""
     assert endorsement_key(imported_tpm(disk))
@@ -97,6 +98,7 @@ def test_a_read_error_does_not_cost_the_newest_state(disk, tmp_path):
     assert (files.prepare(), files.read()) == (True, new)
 
 
+@pytest.mark.medium
 @settings(max_examples=40)
 @given(st.lists(st.tuples(st.sampled_from(["start", "restore", "remove"]), st.integers(0, 16)), max_size=8))
 def test_a_crash_leaves_the_state_from_before_or_after(disk, tmp_path_factory, steps):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from scheduler.libvirt.controller import plan_size
 from scheduler.libvirt.wire import pack
 from scheduler.networks.balancers.wanted import ListenerSettings, NewListener, Vip
@@ -14,6 +16,7 @@ from tests.support.model_hosts import model_cloud, model_hosts
 LIMIT_BYTES = 60_000
 
 
+@pytest.mark.medium
 async def test_the_project_with_most_of_the_plan_makes_room(tmp_path, monkeypatch):
     """Each listener has its own copy of a certificate. Another project keeps even a larger load balancer."""
     monkeypatch.setattr(plan_size, "PLAN_BYTES_MAX", LIMIT_BYTES)

@@ -74,6 +74,7 @@ def test_small_changes_of_other_files_keep_the_stored_limit() -> None:
     assert [limits.index(limit) for limit in limits] == [0, 0, 0, 0, 4, 4, 0]
 
 
+@pytest.mark.medium
 async def test_no_host_has_more_room_than_its_pool_reports(tmp_path: Path) -> None:
     """Beside a large foreign VM, and beside one with our tags that no claim covers; a stopped server keeps its room."""
     async with served_cloud(tmp_path) as cloud:

@@ -44,6 +44,7 @@ def clone(name: str = "twin", of: str = "web", **wanted: Any) -> CloneServer:
     return CloneServer(of, "demo", NewClone(name, **wanted))
 
 
+@pytest.mark.medium
 async def test_a_clone_survives_the_loss_of_each_stage_and_host(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each action runs twice, as after a kill, and the first host fails; the clone has the disks of the first instant."""
     before, actions = (site.read("web"), site.read("data")), dict(ACTIONS)
@@ -72,6 +73,7 @@ async def test_a_clone_survives_the_loss_of_each_stage_and_host(site: Site, monk
     assert await site.leftovers() == []
 
 
+@pytest.mark.medium
 async def test_a_boot_volume_is_copied_for_each_of_two_clones_at_once(site: Site) -> None:
     """A running server's boot volume is copied also with `no_volumes`."""
     content = await site.volume("system", bootable=True)
@@ -84,6 +86,7 @@ async def test_a_boot_volume_is_copied_for_each_of_two_clones_at_once(site: Site
     assert await site.leftovers() == []
 
 
+@pytest.mark.medium
 async def test_a_clone_that_fails_or_is_deleted_leaves_nothing(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Until then its source cannot be deleted."""
     copied, may_fail, disk_count = trio.Event(), trio.Event(), len(site.rows("VDI"))
@@ -105,6 +108,7 @@ async def test_a_clone_that_fails_or_is_deleted_leaves_nothing(site: Site, monke
     assert (len(site.rows("VDI")), len(site.records(VolumeRecord))) == (disk_count, 1)
 
 
+@pytest.mark.medium
 async def test_an_earlier_release_makes_no_empty_clone(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """A controller that takes the task for an ordinary build fails it."""
     monkeypatch.setattr(steps, "is_clone", lambda task: False)
@@ -113,6 +117,7 @@ async def test_an_earlier_release_makes_no_empty_clone(site: Site, monkeypatch: 
     assert site.records(ServerRecord, name="twin")[0].state is ServerState.ERROR
 
 
+@pytest.mark.medium
 async def test_a_refused_clone_leaves_no_record_and_no_claim(site: Site) -> None:
     """Names, quotas and locks hold, and the pool is not asked for what it cannot do."""
     assert "already" in await site.refused(clone("web"))

@@ -76,6 +76,7 @@ def test_two_controllers_share_a_database(engine: Engine) -> None:
     check_settled(world)
 
 
+@pytest.mark.medium
 def test_a_controller_that_was_stopped_lets_go_of_nothing(engine: Engine) -> None:
     """One that wakes after another has taken its task up changes no claim, however late it finds out."""
     world = World(engine=engine, claims=SqlClaims(engine, lambda: EPOCH_S))
@@ -116,6 +117,7 @@ async def _overtaken(world: World) -> None:
     assert world.claims.of(server.id) == ()
 
 
+@pytest.mark.medium
 def test_a_controller_that_was_stopped_claims_nothing(engine: Engine) -> None:
     """One that wakes after another has taken its task up claims no host and no byte, in whichever stage it was stopped."""
     world = World(engine=engine, claims=SqlClaims(engine, lambda: EPOCH_S))

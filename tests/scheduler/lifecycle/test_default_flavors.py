@@ -15,6 +15,7 @@ from tests.scheduler.served import served_cloud
 TINY, _, MEDIUM, LARGE = DEFAULT_FLAVORS
 
 
+@pytest.mark.medium
 def test_a_deleted_default_flavor_stays_deleted(tmp_path):
     """A later start adds nothing."""
     engine = open_database(sqlite_url(tmp_path / "db"))
@@ -26,6 +27,7 @@ def test_a_deleted_default_flavor_stays_deleted(tmp_path):
     engine.dispose()
 
 
+@pytest.mark.medium
 async def test_only_an_unchanged_and_unused_default_flavor_gives_way(tmp_path):
     """A refused request removes nothing, and the replacement is an ordinary flavor."""
 
@@ -49,6 +51,7 @@ async def test_only_an_unchanged_and_unused_default_flavor_gives_way(tmp_path):
         assert sizes == {"tiny": 64, "small": 256, "medium": 4096, "large": 8192}
 
 
+@pytest.mark.medium
 async def test_a_failing_database_does_not_end_the_start(tmp_path, monkeypatch):
     """The controller tries again, as it must when another one holds a lock for too long."""
     statements, lock_name = ["SELECT 1", "SELECT 1 FROM missing"], store.lock_name

@@ -114,6 +114,7 @@ async def test_a_task_that_has_run_is_held(name: str, autojump_clock: MockClock)
     assert f"`ringstead task run {task.id}`" in world.task(task.id).error
 
 
+@pytest.mark.medium
 async def test_no_copy_of_the_database_repeats_a_revert(autojump_clock: MockClock) -> None:
     """Whichever step of the task the copy is from, the guest's later writes stay."""
     world, copies = await a_world(), []

@@ -80,6 +80,7 @@ async def test_a_server_returns_once_its_zone_has_stayed_healthy(autojump_clock)
             assert await places(cloud) == {"web": host}
 
 
+@pytest.mark.medium
 async def test_a_return_that_fails_is_tried_ever_more_rarely(autojump_clock, monkeypatch) -> None:
     """The server stays where it is meanwhile."""
 

@@ -70,6 +70,7 @@ async def test_it_returns_where_there_is_room(cloud: SpanningCloud, full, zone, 
     check_settled(cloud.world)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_disabled", [False, True], ids=["left the aggregate", "disabled"])
 async def test_it_leaves_a_host_that_would_not_get_it_now(cloud: SpanningCloud, is_disabled: bool) -> None:
     """An operator sees no server on the host, and may have given it another purpose."""
@@ -112,6 +113,7 @@ async def test_without_quota_it_does_not_move_to_another_zone(cloud: SpanningClo
     assert (refused.value.kind, held(cloud)) == (ErrorKind.QUOTA, ("h1", 0))
 
 
+@pytest.mark.medium
 async def test_a_drain_moves_it_to_a_full_host(cloud: SpanningCloud) -> None:
     """It needs no room there, and is still offloaded."""
     await fill(cloud, "h2")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.servers.server_operations import power
 from scheduler.records.types import TaskRecord
@@ -9,6 +11,7 @@ from scheduler.transactions.operations import TransactionContext
 from tests.scheduler.site import Site
 
 
+@pytest.mark.medium
 async def test_a_hard_stop_replaces_a_clean_one(site: Site) -> None:
     """It is not refused while the guest keeps the first one waiting."""
     await site.server("web")

@@ -114,6 +114,7 @@ async def test_disks_are_stalled_when_the_last_host_cannot_list_them_all(autojum
         assert (await cloud.volume("data")).zone == "r1z1"
 
 
+@pytest.mark.medium
 async def test_a_pool_that_stops_answering_makes_its_disks_unknown(autojump_clock):
     """Its inventory is still the same object, whose verdicts are cached."""
     async with ring_cloud() as cloud:

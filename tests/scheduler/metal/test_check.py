@@ -72,6 +72,7 @@ async def test_a_machine_that_is_switched_on_after_the_command_keeps_its_power(r
     assert model.is_on
 
 
+@pytest.mark.medium
 async def test_an_earlier_failure_does_not_allow_a_check_to_cut_the_power(rig: Rig, autojump_clock) -> None:
     """The inspection has failed because the machine booted its own system."""
     model = await added(rig)
@@ -81,6 +82,7 @@ async def test_an_earlier_failure_does_not_allow_a_check_to_cut_the_power(rig: R
         await rig.ask(CHECK)
 
 
+@pytest.mark.medium
 async def test_a_running_installer_is_replaced_by_an_approved_one(rig: Rig, autojump_clock) -> None:
     """A join that follows needs no further boot, and keeps the report."""
     model = await rig.enrol("a")
@@ -214,6 +216,7 @@ async def test_a_machine_that_is_on_needs_restart_and_is_on_afterwards(rig: Rig,
     assert left(model) == (True, "disk", "", [])
 
 
+@pytest.mark.medium
 async def test_machines_in_use_are_refused(rig: Rig, autojump_clock) -> None:
     """Also with `restart`."""
     await rig.enrol("a")

@@ -85,6 +85,7 @@ async def test_an_installer_that_began_under_a_wrong_clock_hides_no_later_one(ri
     assert (shown.key, shown.is_approved) == (model.key, True)
 
 
+@pytest.mark.medium
 async def test_a_machine_that_never_calls_fails_with_one_line(rig: Rig, autojump_clock) -> None:
     """The inspection can be repeated."""
     model = rig.model("a")
@@ -147,6 +148,7 @@ async def test_a_shared_mac_or_uuid_does_not_make_two_machines_one(rig: Rig, aut
     assert not same_uuid(*["03000200-0400-0500-0006-000700080009"] * 2)
 
 
+@pytest.mark.medium
 async def test_an_unwanted_machine_goes_on_to_its_own_system(rig: Rig, autojump_clock) -> None:
     """It has tried the network first. An empty machine stays in the installer."""
     used, empty = rig.model("used"), rig.model("empty")

@@ -209,6 +209,7 @@ async def test_a_dead_node_is_replaced_in_one_step(rig: Rig, autojump_clock) -> 
     assert (rig.site.members[model.node].address, rig.site.members[model.node].zone) == ("192.0.2.2", "z2")
 
 
+@pytest.mark.medium
 async def test_a_reinstalled_node_keeps_its_data_disks(rig: Rig, autojump_clock) -> None:
     """Also on a new system disk. It cannot be deployed or erased."""
     model = await a_node(rig)
@@ -279,6 +280,7 @@ async def test_user_data_needs_an_approved_installer(rig: Rig, autojump_clock) -
     assert not (await rig.do(replace(DEPLOY, user_data=b""))).record.fault
 
 
+@pytest.mark.medium
 async def test_a_failed_join_does_not_claim_a_later_node_at_its_address(rig: Rig, autojump_clock) -> None:
     """It had a token, but did not use it."""
     model = await rig.enrol("a")
@@ -291,6 +293,7 @@ async def test_a_failed_join_does_not_claim_a_later_node_at_its_address(rig: Rig
     assert not (await rig.do(machines.UndeployMachine("a"))).record.fault
 
 
+@pytest.mark.medium
 async def test_a_reinstallation_asks_about_a_device_that_it_cannot_find(rig: Rig, autojump_clock) -> None:
     """It may be a folder on the system disk."""
     model = await a_node(rig)
@@ -315,6 +318,7 @@ async def a_node_without_a_device(rig: Rig, case: str, **wanted) -> dict:
     return {"replaces": model.node, "data_disks": (data_disk,)} if data_disk else {}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", ["reinstalled", "unreadable", "replaced", "swapped"])
 async def test_a_device_that_may_be_a_folder_is_kept_while_another_node_is_down(
     rig: Rig, autojump_clock, case: str
@@ -329,6 +333,7 @@ async def test_a_device_that_may_be_a_folder_is_kept_while_another_node_is_down(
     assert not (await rig.join("a", erase_devices=("a-SSD",), **wanted)).record.fault
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", ["reinstalled", "unreadable", "replaced", "swapped"])
 async def test_a_host_keeps_its_system_disk_while_a_ring_disk_lacks_a_majority(
     rig: Rig, autojump_clock, case: str

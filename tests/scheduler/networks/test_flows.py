@@ -66,6 +66,7 @@ def allowed(rules: Iterable[RuleRecord], protocol: str, local_port: int, remote:
     return False
 
 
+@pytest.mark.medium
 @given(rule_sets)
 @settings(max_examples=80, derandomize=True, deadline=None)
 def test_flows_pass_exactly_what_the_rules_allow(rules: tuple[RuleRecord, ...]) -> None:

@@ -93,6 +93,7 @@ async def test_the_leases_of_a_lost_host_find_room(cloud, monkeypatch):
         assert "at most 2 routers and load balancers" in str(await refusal(cloud, ONE_MORE[kind]("greedy", 2)))
 
 
+@pytest.mark.medium
 async def test_the_parts_of_a_projects_load_balancers_count_together(cloud, monkeypatch):
     """A project beyond the limit can still remove parts, and the limit grows with its quota."""
     monkeypatch.setattr(host_limits, "PARTS_MAX", 7)

@@ -114,6 +114,7 @@ def engine(tmp_path: Path) -> Iterator[Engine]:
     opened.dispose()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2, 6))
 def test_the_plan_follows_random_changes(engine: Engine, seed: int) -> None:
     """After each, records and plan equal those that are read and built from nothing."""
@@ -153,6 +154,7 @@ def test_a_group_leaves_the_plan_with_its_last_port(engine: Engine) -> None:
     assert is_in_plan == [True, True, True, False]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("burst_count", [1, 110])
 def test_the_watcher_s_records_follow_random_changes(engine: Engine, burst_count: int) -> None:
     """They stay in the order of their names, after single changes and after many."""

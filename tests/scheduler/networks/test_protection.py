@@ -6,6 +6,8 @@ import shutil
 import tarfile
 from pathlib import Path
 
+import pytest
+
 from scheduler.drivers.network_plan import Rule
 from scheduler.records import store
 from scheduler.records.network.networks import RuleRecord
@@ -17,6 +19,7 @@ from tests.support.model_hosts import model_cloud, model_hosts
 SAMPLE = Path(__file__).parents[2] / "compat/2/release.tar.xz"
 
 
+@pytest.mark.medium
 async def test_a_stored_group_allows_no_more_than_before(tmp_path: Path) -> None:
     """Also once the cluster has only libvirt hosts: no egress, no IPv6, and no members on other networks."""
     with tarfile.open(SAMPLE) as archive, (tmp_path / "controller.db").open("wb") as copy:

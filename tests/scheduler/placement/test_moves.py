@@ -76,6 +76,7 @@ def carry_out(plan, hosts, srs, claims, caps):
             claims.finish_move([owner for owner in owners if claims.of(owner)])
 
 
+@pytest.mark.medium
 @settings(max_examples=20, deadline=None)
 @given(st.data())
 def test_evacuation_can_be_carried_out(data):

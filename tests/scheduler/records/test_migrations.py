@@ -38,6 +38,7 @@ def released(tmp_path: Path) -> Engine:
     return engine
 
 
+@pytest.mark.medium
 def test_what_is_recorded_stays(released: Engine) -> None:
     """Every record is as it was; what was not recorded then is unknown."""
     with released.begin() as connection:

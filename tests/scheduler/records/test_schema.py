@@ -21,6 +21,7 @@ from scheduler.records.tables import TABLES
 from scheduler.sql.metadata import METADATA
 
 
+@pytest.mark.medium
 def test_migrations_make_what_the_code_says(engine: Engine) -> None:
     """After all migrations Alembic finds no difference between the database and the tables in the code."""
     with engine.begin() as connection:
@@ -28,6 +29,7 @@ def test_migrations_make_what_the_code_says(engine: Engine) -> None:
         assert compare_metadata(context, METADATA) == []
 
 
+@pytest.mark.medium
 def test_derived_tables_have_the_defaults_of_the_migrations(engine: Engine) -> None:
     """Alembic's comparison leaves defaults out, and the previous release inserts its rows by them."""
 
@@ -49,6 +51,7 @@ def test_released_tables_get_no_column_without_a_default() -> None:
     assert sum(not column.nullable and column.server_default is None for column in columns) == 354
 
 
+@pytest.mark.medium
 def test_opening_again_changes_nothing(engine: Engine) -> None:
     """A database that is up to date stays as it is."""
     again = open_database(engine.url.render_as_string(hide_password=False))

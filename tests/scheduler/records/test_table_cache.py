@@ -68,6 +68,7 @@ def test_what_the_triggers_cannot_see_is_read_whole(engine: Engine, tmp_path: Pa
     read(engine, cache)
 
 
+@pytest.mark.medium
 def test_a_first_read_that_is_rolled_back_misses_nothing(engine: Engine) -> None:
     """The rollback takes the triggers along."""
     cache = TableCache(SecurityGroupRecord)

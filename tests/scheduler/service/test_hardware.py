@@ -19,6 +19,7 @@ WINDOWS = VirtualHardware("windows")
 QEMU = HostFacts("h", "h", "", 0, 0, 0, 1, True, True, hypervisor="kvm", machine_types=("pc-q35-7.2",), offers_tpm=True)
 
 
+@pytest.mark.medium
 async def test_xcp_refuses_options_and_ignores_properties(tmp_path):
     """An image from a KVM cloud works there as before, and its server's record claims nothing."""
     async with served_cloud(tmp_path) as cloud:

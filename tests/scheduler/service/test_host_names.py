@@ -72,6 +72,7 @@ async def refusal(cloud, caller, request) -> ServiceError:
     return raised.value
 
 
+@pytest.mark.medium
 async def test_a_change_that_is_not_in_effect_names_its_host_only_to_administrators(cloud, host):
     """A member still learns that it is recorded."""
     router = (await cloud.ask(routers.CreateRouter("edge", "demo", "", "", "", ("lan",)))).record
@@ -84,6 +85,7 @@ async def test_a_change_that_is_not_in_effect_names_its_host_only_to_administrat
     assert str(whole).endswith("host h1: no route to 192.0.2.1")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "request_",
     [
@@ -101,6 +103,7 @@ async def test_an_unfit_host_is_named_only_to_administrators(cloud, host, reques
     assert whole.endswith("host h1 has no interface with its address 192.0.2.1")
 
 
+@pytest.mark.medium
 async def test_a_failed_task_names_its_host_only_to_administrators(cloud):
     """The Network API answers with the task's error."""
 

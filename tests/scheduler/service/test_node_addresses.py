@@ -37,6 +37,7 @@ async def concerns(cloud, kind):
     return [each.text for each in cloud_health(facts, (), {}).concerns if each.kind == kind]
 
 
+@pytest.mark.medium
 async def test_a_hosts_addresses_are_not_given_out(hosts, tmp_path, autojump_clock):
     """Also while it is silent. An overlay may use them, and a later conflict is reported until it ends."""
     hosts[0].status = replace(hosts[0].status, addresses=("192.0.2.3",))
@@ -61,6 +62,7 @@ async def test_a_hosts_addresses_are_not_given_out(hosts, tmp_path, autojump_clo
                 await cloud.ask(CreateFloatingIp(address, "red", "public"))
 
 
+@pytest.mark.medium
 async def test_an_existing_cloud_opts_in(hosts, tmp_path, autojump_clock):
     """Bad ports change nothing. A host that drops the filter is reported, and gets it after its upgrade."""
     async with model_cloud(hosts, tmp_path) as cloud:
@@ -84,6 +86,7 @@ async def test_an_existing_cloud_opts_in(hosts, tmp_path, autojump_clock):
         assert hosts[1].plan.cluster.node_filter == wanted
 
 
+@pytest.mark.medium
 def test_a_new_cloud_is_restricted(tmp_path):
     """It needs no command."""
     engine = open_database(sqlite_url(tmp_path / "controller.db"))

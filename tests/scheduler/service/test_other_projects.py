@@ -8,6 +8,7 @@ from scheduler.service.service import Caller
 from tests.scheduler.served import served_cloud
 
 
+@pytest.mark.medium
 async def test_only_administrators_learn_which_project_has_a_name(tmp_path):
     """Members get the answer for an unknown name."""
     async with served_cloud(tmp_path) as cloud:

@@ -115,6 +115,7 @@ def stored(engine: Engine) -> list[Any]:
         return [row for table in (POOLS, POOL_SECRETS) for row in connection.execute(select(table))]
 
 
+@pytest.mark.medium
 async def test_a_restart_while_the_old_master_is_down(sim: Simulation, engine: Engine) -> None:
     """The member's renewed certificate was stored, so the new master is trusted; the password can still be changed."""
     async with running(engine) as before:
@@ -131,6 +132,7 @@ async def test_a_restart_while_the_old_master_is_down(sim: Simulation, engine: E
     assert stored(engine) == []
 
 
+@pytest.mark.medium
 async def test_a_new_login_reaches_every_controller(sim: Simulation, engine: Engine) -> None:
     """Without a restart, and in the drivers that their tasks hold."""
     async with running(engine) as one, running(engine) as other:
@@ -151,6 +153,7 @@ async def test_a_new_login_reaches_every_controller(sim: Simulation, engine: Eng
         assert drivers == [one.link.hypervisor, other.link.hypervisor]
 
 
+@pytest.mark.medium
 async def test_a_missed_renewal_of_the_master_is_repaired_with_its_fingerprint(sim: Simulation, engine: Engine) -> None:
     """The problem names the fingerprint and the command."""
     sim.pool().renew_certificate(sim.host(0))
@@ -162,6 +165,7 @@ async def test_a_missed_renewal_of_the_master_is_repaired_with_its_fingerprint(s
         assert await late.states() == ["up", "up"]
 
 
+@pytest.mark.medium
 async def test_a_controller_that_missed_a_renewal_takes_what_another_stored(sim: Simulation, engine: Engine) -> None:
     """It starts between the renewal and the other's next round."""
     async with running(engine) as one:
@@ -174,6 +178,7 @@ async def test_a_controller_that_missed_a_renewal_takes_what_another_stored(sim:
             assert await late.states() == ["up", "up"]
 
 
+@pytest.mark.medium
 async def test_a_login_that_fails_changes_nothing(sim: Simulation, engine: Engine) -> None:
     """Each refusal says why, and a host that is not trusted gets no password."""
     stranger = f"pin:{sim.fingerprint(0, 1)}"
@@ -199,6 +204,7 @@ async def test_a_login_that_fails_changes_nothing(sim: Simulation, engine: Engin
         assert await cloud.states() == ["up", "up"]
 
 
+@pytest.mark.medium
 async def test_a_pool_of_an_earlier_version_is_recognized_by_its_hosts(sim: Simulation, engine: Engine) -> None:
     """Its uuid was never stored, and its password has changed since."""
     with engine.begin() as connection:
@@ -211,6 +217,7 @@ async def test_a_pool_of_an_earlier_version_is_recognized_by_its_hosts(sim: Simu
         assert await cloud.states() == ["up", "up"]
 
 
+@pytest.mark.medium
 async def test_an_unverified_host_shows_its_reason(sim: Simulation, engine: Engine) -> None:
     """Instead of `dead`; giving its fingerprint brings it back."""
     sim.pool().renew_certificate(sim.host(1))
@@ -222,6 +229,7 @@ async def test_an_unverified_host_shows_its_reason(sim: Simulation, engine: Engi
         assert [(host.state, host.problem) for host in await cloud.ask(ListHosts())] == [("up", "")] * 2
 
 
+@pytest.mark.medium
 async def test_a_check_does_not_use_trust_that_was_replaced(sim: Simulation, engine: Engine) -> None:
     """Not even on a controller that has yet to notice the change."""
     async with running(engine) as one, running(engine) as other:
@@ -232,6 +240,7 @@ async def test_a_check_does_not_use_trust_that_was_replaced(sim: Simulation, eng
         assert [each.area for each in findings if sim.fingerprint(1) in each.seen] == ["certificates"]
 
 
+@pytest.mark.medium
 async def test_a_controller_that_cannot_use_new_trust_gives_up_the_old(sim: Simulation, engine: Engine) -> None:
     """Here the CA file is only on the other controller's machine at first."""
     authority = sim.folder / "ca.pem"
@@ -246,6 +255,7 @@ async def test_a_controller_that_cannot_use_new_trust_gives_up_the_old(sim: Simu
         assert await other.states() == ["up", "up"]
 
 
+@pytest.mark.medium
 async def test_the_urls_host_is_not_followed_into_another_pool(sim: Simulation, engine: Engine) -> None:
     """It left while no controller ran. The pool is found at its other hosts, and `pool set` still knows it."""
     with engine.begin() as connection:  # the second pool stands in for the one that the host is in now

@@ -205,6 +205,7 @@ async def cloud(tmp_path, monkeypatch):
             yield made
 
 
+@pytest.mark.medium
 async def test_every_other_create_request_repeats(cloud):
     """A new one is tried here with its `SAMPLE` or made-up values; if it needs more, list it in `on_hosts` or `on_pools`."""
     sampled = {
@@ -278,6 +279,7 @@ async def test_a_repeat_needs_the_rights_and_a_resource_that_stays(tmp_path):
                 assert await refusal(site, create) == in_use(create.id)
 
 
+@pytest.mark.medium
 async def test_a_chosen_id_captures_nothing(cloud):
     """It takes neither another project's default group, name or short rule id, nor a MAC address."""
     default, name, port = str(uuid.uuid5(uuid.NAMESPACE_OID, "group/ann")), str(uuid.uuid4()), str(uuid.uuid4())
@@ -292,6 +294,7 @@ async def test_a_chosen_id_captures_nothing(cloud):
     await cloud.ask(R.RemoveRule("default", "ann", rule[:8]))
 
 
+@pytest.mark.medium
 async def test_a_reused_id_inherits_no_vni(cloud):
     """A host that was cut off may still have the deleted network's guests on it."""
     chosen = str(uuid.uuid4())
@@ -301,6 +304,7 @@ async def test_a_reused_id_inherits_no_vni(cloud):
     assert (await cloud.ask(R.CreateProjectNetwork("lan", "ann", id=chosen))).record.vni != old.record.vni
 
 
+@pytest.mark.medium
 async def test_a_reused_id_inherits_no_private_key(cloud):
     """A second controller may build no plan between a certificate's deletion and the next use of its id."""
     chosen, tools, served = str(uuid.uuid4()), cloud.controller.tools, set()

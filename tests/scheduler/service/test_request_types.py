@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.requests.servers import CreateServer, DeleteServer
 from scheduler.requests.volumes import CreateVolume
@@ -26,6 +28,7 @@ assert encode_request(scheduler.requests.servers.SetServer("web", "demo"))["fiel
 """
 
 
+@pytest.mark.medium
 def test_importing_all_requests_and_writing_lists_loads_nothing_else() -> None:
     """No record, answer type or large library is loaded until a deferred default needs it."""
     loaded = subprocess.check_output([sys.executable, "-c", SCRIPT], text=True).split()

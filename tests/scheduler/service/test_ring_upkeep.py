@@ -134,6 +134,7 @@ async def test_the_ring_is_configured_only_in_format_4(autojump_clock) -> None:
         assert driver.closed == {"h1", "h2"}
 
 
+@pytest.mark.medium
 async def test_a_copy_that_stays_away_is_replaced_and_a_refusal_is_shown(autojump_clock) -> None:
     """After the time that is set, and again a minute after the refusal."""
     async with ring_cloud(4) as (cloud, driver):

@@ -2,6 +2,7 @@
 
 from dataclasses import MISSING, fields, replace
 
+import pytest
 import trio
 
 from scheduler.drivers.network_plan import StoreRelay
@@ -19,6 +20,7 @@ from tests.support.model_hosts import model_cloud, model_hosts
 SETTLE_S = 30
 
 
+@pytest.mark.medium
 async def test_hosts_learn_the_ports_of_databases(tmp_path, autojump_clock):
     """A host that has dropped them gets them after its upgrade. All controllers name the same endpoint."""
     with model_hosts(1) as hosts:

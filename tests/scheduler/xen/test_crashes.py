@@ -124,6 +124,7 @@ async def test_starting_a_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert await at_every_step(tmp_path, monkeypatch, prepare, start, check) >= 3
 
 
+@pytest.mark.medium
 async def test_volumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Made from an image, snapshotted, attached to a running server, let go of: each once."""
 

@@ -26,6 +26,7 @@ async def limits(site: Site) -> list[int]:
     return sorted(each.limit.memory_mib for each in site.tools.claims.usage()[0])
 
 
+@pytest.mark.medium
 async def test_a_host_that_does_not_say_keeps_its_room(site: Site) -> None:
     """Its last answer holds."""
     before = await limits(site)
@@ -33,6 +34,7 @@ async def test_a_host_that_does_not_say_keeps_its_room(site: Site) -> None:
     assert await limits(site) == before
 
 
+@pytest.mark.medium
 async def test_a_server_that_starts_during_the_look_counts_once(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The host's answer has it already, and the records that were read just before don't."""
     before, pool = await limits(site), site.tools.pools.hypervisor("p1")
@@ -46,6 +48,7 @@ async def test_a_server_that_starts_during_the_look_counts_once(site: Site, monk
     assert await limits(site) == before
 
 
+@pytest.mark.medium
 async def test_a_server_that_is_deleted_after_the_look_is_not_foreign(site: Site) -> None:
     """Its claim is gone while the inventory still has its VM."""
     await site.do(servers.SwitchServer("web", "demo", PowerAction.START))

@@ -162,6 +162,7 @@ def test_more_cores_rather_than_more_sockets() -> None:
     assert socket_cores("x", 3) == "x"
 
 
+@pytest.mark.medium
 async def test_a_busy_pool_is_followed_by_one_reader(sim: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
     """With 40 changes a second and answers 50 ms late no look fails, and no two polls are ever under way."""
     sim.pool().latencies = Latencies(factor=0.001)

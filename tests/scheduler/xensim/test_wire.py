@@ -70,6 +70,7 @@ def test_there_is_no_white_space_between_elements(value: Any) -> None:
     assert not any(character.isspace() for character in body.removeprefix(declaration))
 
 
+@pytest.mark.medium
 @given(st.lists(st.booleans() | st.integers(-(2**31), 2**31 - 1) | printable | st.lists(printable), max_size=5))
 def test_we_read_the_standard_library(arguments: list[Any]) -> None:
     """A call as Python's own XML-RPC client writes it."""

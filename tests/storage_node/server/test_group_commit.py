@@ -88,6 +88,7 @@ async def test_a_doorbell_remembers_one_ring() -> None:
         bell.ring()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("settings", [ServerSettings(), IN_THREADS])
 async def test_writes_are_answered_in_order_and_visible(tmp_path: Path, settings: ServerSettings) -> None:
     """Every write is answered APPLIED once, in order, and then readable; in place and in threads alike."""

@@ -25,6 +25,7 @@ def device(tmp_path):
     opened.close()
 
 
+@pytest.mark.medium
 async def test_removal_waits_for_a_checkpoint_that_is_being_committed(device, tmp_path, monkeypatch):
     """Or its next owner would take the checkpoint for failed and fence the device."""
     committing, gate, commit = threading.Event(), threading.Event(), Checkpoint._commit
@@ -48,6 +49,7 @@ async def test_removal_waits_for_a_checkpoint_that_is_being_committed(device, tm
     assert device.fenced == ""
 
 
+@pytest.mark.medium
 async def test_a_device_is_removed_as_soon_as_it_was_added(device):
     """Its tasks have not begun yet."""
     server = StorageServer({}, KEY)

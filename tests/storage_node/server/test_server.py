@@ -152,6 +152,7 @@ async def test_connections_are_bounded(address: str, device: Device) -> None:
         assert (await first.call(an_object(1))).status == Status.APPLIED
 
 
+@pytest.mark.medium
 async def test_a_reader_that_takes_nothing_slows_nobody(address: str, device: Device) -> None:
     """Who leaves its answers untaken is not read from any more; its answers wait within bounds; others go on."""
     settings = ServerSettings(unsent_bytes_max=1 << 20)

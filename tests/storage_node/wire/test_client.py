@@ -75,6 +75,7 @@ async def stay_silent(opened: Opened) -> None:
         pass
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["unix", "tcp", "tls"])
 async def test_every_kind_of_operation_over_every_kind_of_socket(kind: str, tmp_path: Path) -> None:
     """Writes are applied, reads find them, each answered with its own type."""
@@ -131,6 +132,7 @@ async def test_a_connection_that_ends_with_its_handshake_is_made_again(address: 
     device.close()
 
 
+@pytest.mark.medium
 async def test_thousands_of_requests_in_flight(address: str, tmp_path: Path) -> None:
     """What is submitted in one turn goes out together, and every request gets its own answer."""
     device = open_device(tmp_path / "sda")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
@@ -78,6 +79,7 @@ async def test_the_order_of_queueing_counts() -> None:
     assert not unused._shares
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.sets(st.integers(0, 2), min_size=1)), max_size=24), st.data())
 def test_uploads_to_several_devices_never_deadlock(uploads: list[tuple[str, set[int]]], data: st.DataObject) -> None:
     """Whenever uploads arrive, end or turn slow, one that is under way has all its places."""

@@ -305,6 +305,7 @@ async def test_layouts_of_one_width_are_told_apart_and_measured() -> None:
         assert "5+1" in warning
 
 
+@pytest.mark.medium
 async def test_sizes_are_estimated_from_a_sample(monkeypatch: pytest.MonkeyPatch) -> None:
     """A page of 8 stands for 24 fragments."""
     monkeypatch.setattr(census_module, "PAGE", 8)

@@ -288,6 +288,7 @@ async def test_only_what_must_not_be_stopped_is_named(ill: Mapping[int, str]) ->
     assert wrong == []
 
 
+@pytest.mark.medium
 async def test_a_growing_cluster_works_without_one_device() -> None:
     """A new device counts where a move brings it, but not once it has been replaced; the verdict says the same."""
     table = OLD.table.copy()

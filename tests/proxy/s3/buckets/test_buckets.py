@@ -12,6 +12,7 @@ from storage_node.timestamp import wall_clock_us
 from tests.proxy.s3.client import Answer, S3Client, S3World
 
 
+@pytest.mark.medium
 async def test_a_bucket_lives_from_creation_to_deletion(world: S3World) -> None:
     """Create, head, list, delete; then it is gone."""
     main = world.main
@@ -28,6 +29,7 @@ async def test_a_bucket_lives_from_creation_to_deletion(world: S3World) -> None:
     assert (await main("GET", "/")).texts("Buckets/Bucket/Name") == ["bucket"]
 
 
+@pytest.mark.medium
 async def test_every_answer_can_be_traced(world: S3World) -> None:
     """Request id, host id and server are on successes, on errors, and in the error's document."""
     for path in ("/bucket", "/nobody"):
@@ -40,6 +42,7 @@ async def test_every_answer_can_be_traced(world: S3World) -> None:
     assert answer.xml.findtext("Resource") == "/nobody"
 
 
+@pytest.mark.medium
 async def test_bucket_names_are_one_name_space(world: S3World) -> None:
     """A name that another has is taken; one's own is a success that changes nothing; a released one is free."""
     main, other = world.main, world.other
@@ -69,6 +72,7 @@ CLOSED = [
 ]
 
 
+@pytest.mark.medium
 async def test_anothers_bucket_is_closed(world: S3World) -> None:
     """403 for whoever is not its owner, and for whoever did not sign."""
     await world.main("PUT", "/bucket/key", b"data")
@@ -82,6 +86,7 @@ async def test_anothers_bucket_is_closed(world: S3World) -> None:
     assert (await world.main("GET", "/bucket/key")).body == b"data"
 
 
+@pytest.mark.medium
 async def test_administrators_reach_every_bucket(world: S3World) -> None:
     """An administrator's requests go to the bucket's account; new buckets are their own."""
     made = await world.identity.add_user("ops", "root", admin=True)
@@ -95,6 +100,7 @@ async def test_administrators_reach_every_bucket(world: S3World) -> None:
     assert (await admin("GET", "/nobody")).code == "NoSuchBucket"
 
 
+@pytest.mark.medium
 async def test_an_account_with_a_container_of_that_name_has_its_bucket(world: S3World) -> None:
     """What Swift made in one's own account is found first, whoever has claimed the name among buckets."""
     other = world.other
@@ -105,6 +111,7 @@ async def test_an_account_with_a_container_of_that_name_has_its_bucket(world: S3
     assert (await world.main("GET", "/bucket")).texts("Contents/Key") == []
 
 
+@pytest.mark.medium
 async def test_any_container_can_be_read_under_its_name(world: S3World) -> None:
     """Names that S3 would not let one create are found where Swift created them."""
     for name in ("Upper_Case", "ab", "größe"):
@@ -114,6 +121,7 @@ async def test_any_container_can_be_read_under_its_name(world: S3World) -> None:
         assert (await world.main("PUT", f"/{name}")).code == "InvalidBucketName"
 
 
+@pytest.mark.medium
 async def test_only_empty_buckets_are_deleted(world: S3World) -> None:
     """BucketNotEmpty while there is an object."""
     await world.main("PUT", "/bucket/key", b"data")
@@ -121,6 +129,7 @@ async def test_only_empty_buckets_are_deleted(world: S3World) -> None:
     assert (refused.status, refused.code) == (409, "BucketNotEmpty")
 
 
+@pytest.mark.medium
 async def test_uploads_in_progress_go_with_their_bucket(world: S3World) -> None:
     """They do not keep it, and a bucket of the same name does not inherit them."""
     main = world.main
@@ -138,6 +147,7 @@ async def test_uploads_in_progress_go_with_their_bucket(world: S3World) -> None:
     ).code == "NoSuchUpload"
 
 
+@pytest.mark.medium
 async def test_locations_are_remembered(world: S3World) -> None:
     """us-east-1 is empty, as at AWS; any other is what the client said."""
     main = world.main
@@ -150,6 +160,7 @@ async def test_locations_are_remembered(world: S3World) -> None:
     assert (await main("PUT", "/bad", b"<Nonsense/>")).code == "MalformedXML"
 
 
+@pytest.mark.medium
 async def test_buckets_are_listed_in_pages(world: S3World) -> None:
     """max-buckets, continuation-token, prefix."""
     main = world.main
@@ -175,6 +186,7 @@ async def test_a_user_without_an_account_has_no_buckets(world: S3World) -> None:
     assert (answer.status, answer.texts("Buckets/Bucket/Name")) == (200, [])
 
 
+@pytest.mark.medium
 async def test_buckets_are_addressed_by_host(world: S3World) -> None:
     """bucket.localhost is the bucket; the signature covers the path as it was sent."""
     main = world.main
@@ -196,6 +208,7 @@ class Moments:
         return self.now_us
 
 
+@pytest.mark.medium
 async def test_a_claim_without_a_bucket_does_not_last(world: S3World) -> None:
     """A name that a dead proxy claimed is its owner's at once and anybody's after an hour; one in use is never taken."""
     clock = Moments(wall_clock_us())
@@ -214,6 +227,7 @@ async def test_a_claim_without_a_bucket_does_not_last(world: S3World) -> None:
     assert await registry.owner(b"lost") is None
 
 
+@pytest.mark.medium
 async def test_racing_creators_of_a_name(world: S3World) -> None:
     """Of two users who create the same bucket at once exactly one has it afterwards."""
     for round_index in range(5):

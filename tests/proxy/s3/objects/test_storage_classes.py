@@ -161,6 +161,7 @@ async def test_a_bucket_policy_judges_a_form_by_its_fields(world: S3World, name:
     assert (await post(world.main, fields, b"data")).status == 204
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("storage", [Storage(CODED), Storage(COLD, "GLACIER")], ids=["bucket", "class"])
 async def test_parts_get_the_policy_of_their_upload(world: S3World, storage: Storage) -> None:
     """Uploaded and copied parts are coded, the manifest remembers the choice, and a zone may fail."""
@@ -199,6 +200,7 @@ async def until_freed(world: S3World) -> None:
             await trio.lowlevel.checkpoint()
 
 
+@pytest.mark.medium
 async def test_a_copy_has_its_own_class_and_body(world: S3World) -> None:
     """It inherits neither from its source."""
     await ask(world, "PUT /a", AS_COLD, DATA)
@@ -210,6 +212,7 @@ async def test_a_copy_has_its_own_class_and_body(world: S3World) -> None:
     assert (await ask(world, "GET /c")).body == DATA
 
 
+@pytest.mark.medium
 async def test_a_copy_onto_itself_changes_the_class(world: S3World) -> None:
     """Bytes move only if the class changes. As at AWS, a copy that names no class is STANDARD."""
 
@@ -230,6 +233,7 @@ async def test_a_copy_onto_itself_changes_the_class(world: S3World) -> None:
     assert (await ask(world, "GET /key")).body == OTHER
 
 
+@pytest.mark.medium
 async def test_each_version_has_its_class_and_bytes(world: S3World) -> None:
     """The null version too. A version that becomes the newest again is listed with its own class."""
     await ask(world, "PUT /key", AS_COLD, DATA)
@@ -245,6 +249,7 @@ async def test_each_version_has_its_class_and_bytes(world: S3World) -> None:
     assert (await shown_class(world, "key"), (await ask(world, "GET /key")).body) == ("GLACIER", DATA)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("locked", [False, True])
 async def test_new_metadata_keep_body_and_class(world: S3World, locked: bool) -> None:
     """Tags, ACLs and locks change the record only, and a lock keeps the version."""
@@ -270,6 +275,7 @@ async def test_new_metadata_keep_body_and_class(world: S3World, locked: bool) ->
     assert await uses(world) == {Use.NAMED}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mode", [S3, KMS, OWN], ids=["SSE-S3", "SSE-KMS", "SSE-C"])
 async def test_encrypted_objects_are_coded(world: S3World, mode: dict[str, str]) -> None:
     """Objects, copies and parts; ranges cross chunks, units and stripes, also with a zone down."""

@@ -21,6 +21,7 @@ NAME = ObjectName(ACCOUNT, BUCKET, b"o")
 WITHOUT_THE_FIRST_THREE = build_ring(ring_devices(9)[3:], part_power=6, replicas=3, seed=5, epoch=2)
 
 
+@pytest.mark.medium
 async def test_devices_that_leave_the_ring_during_an_upload_do_not_count():
     """The move did not see their fragments, so the operator may pull them."""
     async with small_cluster(9, in_ring=6) as small, daemon_node(small) as node:
@@ -61,6 +62,7 @@ async def test_an_upload_opens_while_devices_leave_the_ring(monkeypatch):
         assert not await upload.open()
 
 
+@pytest.mark.medium
 async def test_metadata_from_a_degraded_read_do_not_bring_a_freed_body_back():
     """The only replica that answers was restored from before a transition. Later metadata would make its entry win."""
     async with small_cluster(local=False) as small:

@@ -23,6 +23,7 @@ class FullDisk(RealDisk):
         return 1024 * MIB, MIB // 2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("size_bytes", [MIB, len(DATA)], ids=["short", "long"])
 async def test_a_spare_stands_in_for_a_full_device(size_bytes):
     """Otherwise each upload would be read back and stored replicated, and could never be encoded."""

@@ -65,6 +65,7 @@ def test_an_age_ends_at_the_next_midnight(modified: str, days: int, ends: str) -
     assert found.at_us == at(ends)
 
 
+@pytest.mark.medium
 @given(RULES, TEXT, SIZE, st.frozensets(TAG, max_size=2), st.integers(0, 3 * DAY_US))
 def test_the_same_as_a_naive_model(
     rules: tuple[Rule, ...], name: str, size_bytes: int, tags: frozenset[tuple[str, str]], modified_us: int
@@ -125,6 +126,7 @@ def test_uploads_end_by_their_beginning() -> None:
     assert upload_ending([Rule("r", days=1)], b"a", 5) is None
 
 
+@pytest.mark.medium
 @given(RULES)
 def test_rules_come_back_as_they_were_stored(rules: tuple[Rule, ...]) -> None:
     """From a container's metadata, among its settings."""

@@ -160,6 +160,7 @@ async def test_a_replica_that_missed_deletions_does_not_hold_up_a_listing(monkey
         assert asked[0] <= 40
 
 
+@pytest.mark.medium
 async def test_a_page_in_parts_is_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rolled up or backwards, it is taken three names at a time, and says the same as in one piece."""
     async with small_cluster() as small:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import reduce
 from operator import xor
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -51,6 +52,7 @@ def bodies(draw, *, faults: bool):
     return states, layout, draw(st.sampled_from(layout.groups)), draw(st.sets(anywhere, min_size=1, max_size=14))
 
 
+@pytest.mark.medium
 @given(bodies(faults=True))
 def test_no_plan_makes_a_body_less_safe(body):
     """It keeps every index, writes only what can be written, and comes to rest."""

@@ -27,6 +27,7 @@ def suffices(members: list[list[int]], devices: set[int]) -> bool:
     return not tally.lacking
 
 
+@pytest.mark.medium
 @given(members_lists, st.sets(st.integers(0, 7)))
 def test_a_tally_is_a_majority_in_each_ring(members: list[list[int]], devices: set[int]) -> None:
     """The count agrees with counting each ring by itself."""

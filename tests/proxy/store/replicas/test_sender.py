@@ -154,6 +154,7 @@ async def test_a_body_in_tiny_pieces_takes_little_memory():
     assert b"".join(collected.take()) == data
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
 async def test_framing_signatures_and_encryption_work_in_a_thread(tls):
     """The connection then serves the next request."""
@@ -183,6 +184,7 @@ async def test_a_payload_that_fails_its_check_leaves_nothing(code):
         await front.assert_nothing_is_left()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ending", ["goes on", "disconnects", "stalls", "is cancelled"])
 async def test_a_client_that_pauses_holds_no_thread(ending, monkeypatch):
     """The event loop waits for it under the usual timeout, and cleans up if the rest never comes."""

@@ -76,6 +76,7 @@ def seen(info):
     return info.timestamp, info.modified_timestamp, info.etag, info.size_bytes, info.version, info.envelope, own
 
 
+@pytest.mark.medium
 async def test_every_direction_keeps_what_clients_see():
     """Over the wire, for ciphertext and without a key; the listing changes only in the class."""
     async with small_cluster(local=False) as small:
@@ -105,6 +106,7 @@ async def test_small_objects_change_only_their_metadata(small):
     assert ((await head(small)).storage, await get(small, b"a"), all_fragments(small)) == (COLD, b"few bytes", [])
 
 
+@pytest.mark.medium
 async def test_versions_keep_their_ids_order_and_locks(small):
     await put(small, b"a", DATA)
     await small.store.update_container(
@@ -216,6 +218,7 @@ async def test_a_device_swaps_only_for_later_metadata_that_name_another_body(sma
     assert await status_of_put(old, later) == Status.APPLIED
 
 
+@pytest.mark.medium
 async def test_the_replicator_brings_the_swap_to_a_replica_that_missed_it(small):
     """In both directions. Until then the old body stays."""
     await put(small, b"a", DATA)

@@ -80,6 +80,7 @@ async def test_after_a_crash_in_the_move_it_is_one_version(cloud: Cloud, covered
     assert await ids(cloud) == before[:1]
 
 
+@pytest.mark.medium
 @remote
 async def test_its_deletion_takes_a_failed_copy_along(cloud: Cloud, covered: str) -> None:
     """The copy's one device is down meanwhile. Replication would spread it from there."""

@@ -214,6 +214,7 @@ async def test_a_container_from_before_the_upgrade_keeps_expired_versions(cloud:
     assert (await cloud.ask("GET", f"early/o?version-id={version}")).body == b"expiring"
 
 
+@pytest.mark.medium
 async def test_a_rescue_that_the_expirer_overtakes_is_not_acknowledged(cloud: Cloud) -> None:
     """The POST comes between the expirer's check and its marker. The object's lock covers its versions too."""
     cloud.app = SwiftApp(cloud.store, cloud.identity, replace(SETTINGS, allow_open_expired=True), cloud.time)
@@ -285,6 +286,7 @@ async def test_a_reversed_listing_has_the_same_lines(cloud: Cloud, limit: int) -
     assert rows[::-1] == (await cloud.ask("GET", "c?versions")).json()
 
 
+@pytest.mark.medium
 async def test_a_reversed_page_costs_the_same_with_ten_times_the_versions(cloud: Cloud, monkeypatch) -> None:
     """The first page and one behind a marker read no more rows."""
     monkeypatch.setattr("proxy.swift.versions.totals._COUNTED_ROWS_MAX", 10)

@@ -21,6 +21,7 @@ async def assert_empty(demo: Demo) -> None:
     assert await demo.api.cloud.differences() == []
 
 
+@pytest.mark.medium
 async def test_lists_and_microversions(demo: Demo) -> None:
     """Lists filter, sort and page, show each change at once, and have the form of the version that was asked for."""
     first = await demo.server("a/b (1)", tags=["x", "y"])
@@ -62,6 +63,7 @@ async def test_lists_and_microversions(demo: Demo) -> None:
     assert pair["keypair"]["public_key"] == PUBLIC_KEY
 
 
+@pytest.mark.medium
 async def test_lists_take_the_sort_keys_and_filters_of_the_reference(demo: Demo) -> None:
     """Also those whose field a member, or an early microversion, does not see."""
 
@@ -89,6 +91,7 @@ async def test_lists_take_the_sort_keys_and_filters_of_the_reference(demo: Demo)
     await demo.call("GET", f"{SERVERS}?sort_key=host", status=400)
 
 
+@pytest.mark.medium
 async def test_a_refused_server_leaves_nothing(demo: Demo) -> None:
     """The message names the cause; another project's volumes and snapshots do not exist."""
     bob = await demo.api.user("other", "bob")
@@ -117,6 +120,7 @@ async def test_a_refused_server_leaves_nothing(demo: Demo) -> None:
     await assert_empty(demo)
 
 
+@pytest.mark.medium
 async def test_new_volumes_share_the_fate_of_the_build(demo: Demo) -> None:
     """A failed build removes them, a second host gets new ones, and a deletion takes those that were marked."""
     cloud, devices = demo.api.cloud, [BOOT | {"delete_on_termination": True}, BLANK]
@@ -137,6 +141,7 @@ async def test_new_volumes_share_the_fate_of_the_build(demo: Demo) -> None:
     )
 
 
+@pytest.mark.medium
 async def test_a_guest_without_tools_is_stopped_too(demo: Demo, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its power is cut when its time is up."""
     monkeypatch.setattr(server_power, "GRACE_S", 0.1)
@@ -147,6 +152,7 @@ async def test_a_guest_without_tools_is_stopped_too(demo: Demo, monkeypatch: pyt
     assert [vm["power_state"] for vm in demo.api.cloud.rows("VM", "web")] == ["Halted"]
 
 
+@pytest.mark.medium
 async def test_placement_shows_what_hosts_hold(demo: Demo) -> None:
     """A server's vCPU is counted on its host, which has an inventory of each class that is used."""
     host = (await demo.root.get(await demo.server())).json()["server"]["OS-EXT-SRV-ATTR:host"]

@@ -53,6 +53,7 @@ async def test_a_description_keeps_its_lines(api):
     assert "<bdi>one\n&lt;two&gt;</bdi>" in (await admin.get("/projects/show", project="demo")).text
 
 
+@pytest.mark.medium
 async def test_the_life_of_a_user(api):
     """A made-up password signs in, a group's role takes effect, disabling ends the session, and no secret is logged."""
     admin = await new_visitor(api, admin=True)
@@ -73,6 +74,7 @@ async def test_the_life_of_a_user(api):
         assert (await admin.post(path, user="demo:alice", project="demo", role="admin")).status_code == 409
 
 
+@pytest.mark.medium
 async def test_users_manage_only_their_own_keys(api):
     """A key has the limits of the form and no more than its user's role, and others can't touch it."""
     alice, bob = await new_visitor(api, role=ProjectRole.READER), await new_visitor(api, name="bob")
@@ -88,6 +90,7 @@ async def test_users_manage_only_their_own_keys(api):
         await api.backend.identity.by_access_key(key)
 
 
+@pytest.mark.medium
 async def test_policies_and_iam_users(api):
     """An IAM user has the policy's last version, signs in without reaching IAM, and is deleted with all it has."""
     alice, arn = await new_visitor(api), "arn:aws:iam::demo:policy/read"
@@ -108,6 +111,7 @@ async def test_policies_and_iam_users(api):
     assert not (await read_directory(api.backend.store, "demo")).entities
 
 
+@pytest.mark.medium
 async def test_quotas_and_hosts(tmp_path):
     """One form sets the quotas of store and cloud, all or nothing; a host can be disabled; no action trips over junk."""
     async with served_api(tmp_path) as api:
@@ -136,6 +140,7 @@ async def test_quotas_and_hosts(tmp_path):
                     assert (await send(route.path, **junk)).status_code != 500, route.path
 
 
+@pytest.mark.medium
 async def test_the_overview_names_what_has_failed(tmp_path):
     """A failed server or volume is shown to its project and to administrators, with a link, and to nobody else."""
     async with served_api(tmp_path) as api:
@@ -156,6 +161,7 @@ async def test_the_overview_names_what_has_failed(tmp_path):
                 assert (await visitor.client.get(html.unescape(path))).status_code == 200
 
 
+@pytest.mark.medium
 async def test_without_a_cloud(api):
     """Overview and topology work, and nothing leads to hosts or servers."""
     admin = await new_visitor(api, admin=True)

@@ -65,6 +65,7 @@ async def test_strangers_and_readers_get_what_s3_gives_them(tmp_path):
         ]
 
 
+@pytest.mark.medium
 async def test_conditions_hold_in_the_console(tmp_path):
     """A denied tag cannot be set there. A Deny for presigned URLs does not lock the console out."""
     conditions = {
@@ -84,6 +85,7 @@ async def test_conditions_hold_in_the_console(tmp_path):
         assert (await alice.post("/buckets/object/tags", **ABOUT, tags="public=yes")).status_code == 403
 
 
+@pytest.mark.medium
 async def test_a_share_link_needs_no_key_and_ends_with_the_password(tmp_path):
     """Its session stands for the login."""
     async with served_api(tmp_path, with_cloud=False) as api:
@@ -111,6 +113,7 @@ async def test_a_large_object_is_copied_in_parts(tmp_path):
         assert b"".join([piece async for piece in s3.read("b", {})]) == data
 
 
+@pytest.mark.medium
 async def test_a_copy_keeps_the_storage_class(tmp_path):
     """Whole or in parts, for as long as a policy has the class."""
     async with served_api(tmp_path, with_cloud=False) as api:
@@ -128,6 +131,7 @@ async def test_a_copy_keeps_the_storage_class(tmp_path):
         assert [await class_of_copy("d", 4), await class_of_copy("e", 1)] == [None] * 2
 
 
+@pytest.mark.medium
 async def test_administrators_find_the_buckets_of_all_projects(tmp_path, monkeypatch):
     """Page by page; others get no hint, and no row acts on a namesake in another project."""
     async with served_api(tmp_path, with_cloud=False) as api:
@@ -152,6 +156,7 @@ async def test_administrators_find_the_buckets_of_all_projects(tmp_path, monkeyp
         assert ("photos ops" in second, "demo" in second, "Next" in second) == (True, False, False)
 
 
+@pytest.mark.medium
 async def test_a_warning_on_a_key_reveals_no_bucket(tmp_path):
     """A member gets the same words for a missing bucket as for another project's, until that is shared."""
     async with served_api(tmp_path, with_cloud=False) as api:
@@ -170,6 +175,7 @@ async def test_a_warning_on_a_key_reveals_no_bucket(tmp_path):
         assert await warnings(eve) == []
 
 
+@pytest.mark.medium
 async def test_public_rights_are_named_everywhere(tmp_path):
     """The preview of each form says what the notice says afterwards, and the list has a badge for each right."""
     async with served_api(tmp_path, with_cloud=False) as api:
@@ -186,6 +192,7 @@ async def test_public_rights_are_named_everywhere(tmp_path):
         assert "public read public list public write public delete 0" in await alice.read("/buckets")
 
 
+@pytest.mark.medium
 async def test_a_bucket_user_is_created_whole_or_not_at_all(tmp_path, monkeypatch):
     """A container's name is no wildcard in the policy, and a user who can't get a key is deleted again."""
     async with served_api(tmp_path, with_cloud=False) as api:

@@ -96,6 +96,7 @@ async def check_diagnostics(api: ServedApi, server_id: str) -> None:
     assert (await client.get(path)).status_code == 409
 
 
+@pytest.mark.medium
 async def test_series_of_servers_are_left_apart_from_the_others(tmp_path: Path) -> None:
     """They have the measured totals, pass Prometheus's own check, and go with the controller."""
     folder = tmp_path / "run"

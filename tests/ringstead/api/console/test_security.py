@@ -70,6 +70,7 @@ async def test_every_route_enforces_its_rule(tmp_path):
                 assert route.path not in offered
 
 
+@pytest.mark.medium
 async def test_signing_in_leads_to_our_own_pages_only(api):
     """The root leads to the form, the cookie is hidden from scripts, and `next` can't name another site."""
     await new_visitor(api)
@@ -84,6 +85,7 @@ async def test_signing_in_leads_to_our_own_pages_only(api):
     assert (await client.get("/console/")).status_code == 200
 
 
+@pytest.mark.medium
 async def test_a_change_needs_the_token_and_the_origin(api):
     """Not a GET, another session's token, nor a page on another port of the same host signs the user out."""
     alice, bob = await new_visitor(api), await new_visitor(api, name="bob")
@@ -109,6 +111,7 @@ async def test_a_page_of_one_project_cannot_act_on_another(api):
     assert "reader in default" in (await alice.get("/account")).text
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("path", ["/sign-out", "/account/end-sessions", "/account/password"])
 async def test_a_copied_cookie_ends(api, path):
     """Signing out, signing others out and a new password all end a copy of the cookie."""
@@ -120,6 +123,7 @@ async def test_a_copied_cookie_ends(api, path):
     assert await alice.is_signed_in() == (path != "/sign-out")
 
 
+@pytest.mark.medium
 async def test_cookies_are_not_unquoted(api, monkeypatch):
     """Python's unquoting can take quadratic time. The session is found among other cookies without it."""
     alice, copy = await new_visitor(api), Visitor(await api.client())
@@ -153,6 +157,7 @@ async def test_guessing_is_limited_and_recorded(api, guess):
     assert "guess" not in repr(entries)
 
 
+@pytest.mark.medium
 async def test_each_code_signs_in_once(api):
     """The password alone gives no session, and neither an app's code nor a recovery code works twice."""
     recovery = await with_app(api)
@@ -164,6 +169,7 @@ async def test_each_code_signs_in_once(api):
         assert await attempt(api, code=code) == 403
 
 
+@pytest.mark.medium
 async def test_full_disks_lock_nobody_out(api):
     """An app's code works, once, while the store takes no writes."""
     await with_app(api)
@@ -177,6 +183,7 @@ async def test_full_disks_lock_nobody_out(api):
     assert await attempt(api, code=code) == 403
 
 
+@pytest.mark.medium
 async def test_second_factors_change_only_with_the_password(api):
     """A session alone can't add one."""
     alice = await new_visitor(api)
@@ -192,6 +199,7 @@ def test_codes_are_those_of_the_rfc():
     assert codes.spend(replace(profile, wrong_codes=codes.WRONG_CODES_MAX), "081804", 1111111109) is None
 
 
+@pytest.mark.medium
 async def test_a_guest_sees_nothing_of_the_project(api):
     """Neither its buckets nor its usage."""
     guest = await new_visitor(api, role=ProjectRole.GUEST)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from proxy.conversion.progress import BucketConversions
 from proxy.store.bucket_names import BucketNames
 from proxy.store.bucket_settings.lifecycle import LIFECYCLE, Rule, Transition, pack
@@ -13,6 +15,7 @@ from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 
 
+@pytest.mark.medium
 async def test_a_user_chooses_a_policy_that_an_administrator_made(tmp_path):
     """The form offers the default, the bucket shows its policy, and a second creation does not change it."""
     async with served_api(tmp_path, with_cloud=False) as api:

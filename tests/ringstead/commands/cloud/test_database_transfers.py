@@ -57,6 +57,7 @@ def test_other_files_are_refused_with_their_cause(tmp_path: Path, content: bytes
         script_of(tmp_path / "dump", content)
 
 
+@pytest.mark.medium
 async def test_a_dump_goes_in_and_out(cloud, tmp_path: Path, monkeypatch) -> None:  # noqa: F811
     """Also one that fills its last piece. No piece stays, and a source that fails sends no end."""
     monkeypatch.setattr(guest_protocol, "TRANSFER_PIECE_BYTES", len(SQL) + 1)
@@ -87,6 +88,7 @@ async def test_a_dump_goes_in_and_out(cloud, tmp_path: Path, monkeypatch) -> Non
     assert sorted(each.name for each in tmp_path.iterdir()) == ["all.sql.gz", "cut.gz", "dump.sql", "one"]
 
 
+@pytest.mark.medium
 async def test_a_transfer_reaches_only_its_own_pieces(cloud) -> None:  # noqa: F811
     await cloud.create("shop")
     for request in (

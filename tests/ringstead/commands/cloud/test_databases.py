@@ -382,6 +382,7 @@ async def test_a_forced_deletion_promises_no_backup_that_does_not_exist(cloud, m
     assert "backups stay" not in await run("delete shop --force --wait")
 
 
+@pytest.mark.medium
 async def test_a_hole_in_the_range_is_shown(cloud):
     """Also after the instance's deletion. A restore to it is warned of."""
     shop = await cloud.create("shop")

@@ -105,6 +105,7 @@ def fill(model, serial, /, **changes):
     model.disks[serial] = replace(model.disks[serial], **{"contents": ('ext4 "photos"',)} | changes)
 
 
+@pytest.mark.medium
 async def test_adding_inspects_and_writes_nothing(autojump_clock, run):
     """The hardware is in `add`, `list` and `show`, and the BMC switches the machine in both word orders."""
     model = run.rig.model("m1")
@@ -164,6 +165,7 @@ async def test_bad_options_are_refused_before_any_request(autojump_clock, run, w
     assert cause in await run(words, 2)
 
 
+@pytest.mark.medium
 async def test_a_join_shows_its_plan_and_writes_only_after_a_yes(autojump_clock, run):
     """Then the same command reinstalls the node, and keeps its data."""
     model = run.rig.model("m1")
@@ -201,6 +203,7 @@ async def test_a_new_host_s_join_names_the_check_of_its_cpu(autojump_clock, run)
     assert "node apply" not in joined
 
 
+@pytest.mark.medium
 async def test_without_a_bmc_the_key_must_be_confirmed(autojump_clock, run):
     """The command says when to press the button, and --yes alone gives no token to a mere MAC address."""
     model = run.rig.model("m1")
@@ -231,6 +234,7 @@ async def test_a_newcomer_is_listed_and_approved(autojump_clock, run):
     assert "machine m1 is approved" in await run(f"approve {model.key} m1")
 
 
+@pytest.mark.medium
 async def test_deploy_asks_about_a_disk_in_use_and_undeploy_always(autojump_clock, run, tmp_path):
     """A mistyped image costs no boot."""
     model = run.rig.model("m1")
@@ -259,6 +263,7 @@ async def test_a_disk_that_was_taken_out_is_not_called_erased(autojump_clock, ru
     assert await run("undeploy m1") == "machine m1 is available; not found, and not erased: m1-SSD\n"
 
 
+@pytest.mark.medium
 async def test_a_wait_outlives_the_controller(autojump_clock, run):
     """It says once that nobody answers."""
     model = await run.rig.enrol("m1")
@@ -295,6 +300,7 @@ async def test_an_interrupted_wait_leaves_the_task_running(autojump_clock, run, 
     assert await run.rig.ask(ShowCloudHealth()) is None
 
 
+@pytest.mark.medium
 async def test_a_file_is_checked_whole_installed_in_parallel_and_run_again(autojump_clock, run, tmp_path):
     """One machine's bad plan stops all. One machine's power cut stops only itself, and the next run repeats only it."""
     models = [run.rig.model(name) for name in ("a", "b", "c")]
@@ -342,6 +348,7 @@ def test_only_switching_is_audited_as_a_change():
     assert [is_change("machine join", given) for given in ({"name", "dry_run"}, {"name"})] == [False, True]
 
 
+@pytest.mark.medium
 async def test_a_check_shows_each_step_and_fails_with_the_first_failure(autojump_clock, run):
     """A failure is told while the check goes on. `show` and `--json` have the report, also after a failure."""
     model = run.rig.model("m1")

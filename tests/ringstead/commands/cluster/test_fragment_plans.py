@@ -6,6 +6,8 @@ import json
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
 from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.bodies import Census, Held
 from ring.layouts import Layout
@@ -25,6 +27,7 @@ CENSUS = Census(held={(number, Layout(2, 1)): Held(1, 10**9) for number in STATE
 HELD = dict.fromkeys(STATES, 10**9)
 
 
+@pytest.mark.medium
 def test_the_plans_of_a_topology_file_count_the_fragments_of_a_drained_disk(tmp_path: Path, monkeypatch) -> None:
     """The other disk of its zone gets them, and holds about twice as much then."""
     directory = DataDirectory(tmp_path / "data")

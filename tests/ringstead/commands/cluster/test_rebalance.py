@@ -48,6 +48,7 @@ def test_a_cluster_that_is_down_does_not_answer(data: Path) -> None:
         assert "no device answers; is the cluster running?" in run(*words, "--data", str(data), code=1)
 
 
+@pytest.mark.medium
 def test_a_ring_change_from_its_plan_to_its_start(data: Path) -> None:
     """Drained by the builder, shown, begun: the old ring stays in force beside the new one, orders are written down."""
     option = ("--data", str(data))
@@ -73,6 +74,7 @@ def test_a_ring_change_from_its_plan_to_its_start(data: Path) -> None:
     assert "when the present move has ended" in run("rebalance", "grow", "--zones", "5", *option)
 
 
+@pytest.mark.medium
 def test_a_change_is_undone_while_its_data_moves(data: Path) -> None:
     """The ring of before is in force again at once."""
     option, ring = ("--data", str(data)), ("ring", "--file", str(data / "ring.toml"))
@@ -86,6 +88,7 @@ def test_a_change_is_undone_while_its_data_moves(data: Path) -> None:
     assert same_placement(undone, before)
 
 
+@pytest.mark.medium
 def test_a_dead_device_is_removed_and_another_added_during_a_move(data: Path) -> None:
     """The new one does not get the id of the removed one, which is still in force."""
     option, ring = ("--data", str(data)), ("ring", "--file", str(data / "ring.toml"))
@@ -97,6 +100,7 @@ def test_a_dead_device_is_removed_and_another_added_during_a_move(data: Path) ->
     assert [disk.id for disk in Generations(data / "cluster.ring").newest.disks] == [0, 1, 2, 3, 5]
 
 
+@pytest.mark.medium
 def test_a_ring_that_the_builder_has_made_already_is_what_starts(data: Path) -> None:
     """`ring rebalance` first, or a start that died before the ring was in force: the next start carries on."""
     option = ("--data", str(data))
@@ -180,6 +184,7 @@ def test_another_clusters_topology_is_refused(data: Path, tmp_path: Path) -> Non
     assert "another cluster" in complaint
 
 
+@pytest.mark.medium
 def test_growing_a_cluster_that_is_down(data: Path) -> None:
     """The topology, the ring and the settings of the new devices are there for the next `up`."""
     found = answer("rebalance", "grow", "--zones", "4", "--devices-per-zone", "2", "--data", str(data))

@@ -24,6 +24,7 @@ class Refusing(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("bundle", "complaint"), [("tls.pem", "InvalidAccessKeyId"), ("gone.pem", "VERIFY_FAILED")])
 def test_ringstead_is_verified_with_the_ca_of_its_credentials(tmp_path: Path, bundle: str, complaint: str) -> None:
     """A CA file that this machine lacks leaves the public certificates in force."""

@@ -42,6 +42,7 @@ def asked(world: World, *requests: tuple[str, dict[str, Any]]) -> list[dict[str,
     return trio.run(_asked, world, *requests, clock=MockClock(autojump_threshold=0))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("operation", "request_", "said"),
     [
@@ -65,6 +66,7 @@ def test_what_finds_no_place_is_refused_at_once(operation: str, request_: dict[s
     assert not list(world.claims.all())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("operation", "request_"),
     [
@@ -81,6 +83,7 @@ def test_a_disk_of_nothing_is_not_the_default(operation: str, request_: dict[str
     assert not [*world.records(ServerRecord), *world.records(VolumeRecord)]
 
 
+@pytest.mark.medium
 def test_templates_and_networks_are_where_they_are() -> None:
     """A server goes to a pool that has its template and network, wherever the ring would have it; what no pool has is
     refused before anything is recorded."""
@@ -107,6 +110,7 @@ def test_templates_and_networks_are_where_they_are() -> None:
     assert len(world.records(ServerRecord)) == 7
 
 
+@pytest.mark.medium
 def test_a_repeated_creation_is_the_same_one() -> None:
     """Who asks again with the same id, since no answer came, gets the server or volume of the first time, and its task."""
     world = World()
@@ -119,6 +123,7 @@ def test_a_repeated_creation_is_the_same_one() -> None:
     assert "is not a UUID" in answers[4]["error"]
 
 
+@pytest.mark.medium
 def test_what_is_there_stays_when_there_is_no_room_for_more() -> None:
     """A move and an extension without room are refused at once; server and volume are as they were, with the reason."""
     world = World(hosts=1, zones=1)
@@ -139,6 +144,7 @@ def test_what_is_there_stays_when_there_is_no_room_for_more() -> None:
     assert "lacks" in world.volume("data").fault
 
 
+@pytest.mark.medium
 def test_a_zone_may_be_written_short() -> None:
     """Lists of servers, volumes and hosts take `z2` for `r1z2`, as all else does, and refuse what is no zone."""
     world = World()
@@ -159,6 +165,7 @@ def test_a_zone_may_be_written_short() -> None:
         assert [answer["code"] for answer in found[3:]] == [2, 2]
 
 
+@pytest.mark.medium
 def test_a_copy_of_a_volume() -> None:
     """It has the source's content and size, in the source's pool wherever that is, and outlives it; what makes no sense is
     refused."""
@@ -183,6 +190,7 @@ def test_a_copy_of_a_volume() -> None:
         assert contents[copy.id].startswith(b"an image")
 
 
+@pytest.mark.medium
 def test_one_snapshot_of_a_volume_is_deleted() -> None:
     """That one, in the pool and in the records; the volume and its other snapshot stay."""
     world = World()
@@ -216,6 +224,7 @@ async def test_a_database_that_is_down_is_named_as_the_cause(tmp_path: Path) -> 
     assert "\n" not in answer["error"]
 
 
+@pytest.mark.medium
 def test_what_is_in_a_pool_is_taken_over_by_order() -> None:
     """A VM by its name or UUID; one that is not there, or that is a server already, is refused and leaves no record."""
     world = World()
@@ -241,6 +250,7 @@ def test_what_is_in_a_pool_is_taken_over_by_order() -> None:
     assert pool.vms["their-uuid"].server_id == server.id
 
 
+@pytest.mark.medium
 def test_naming_the_vm_of_a_server_that_is_being_deleted() -> None:
     """The answer says that the deletion has waited for it and goes on; then the server is gone, and the other VM is not."""
     world = World()

@@ -114,6 +114,7 @@ def test_promote_waits_for_a_long_fetch_but_not_for_a_controller_that_is_gone() 
         promote(ClusterDown("timed out"), ClusterDown("gone"))
 
 
+@pytest.mark.medium
 async def test_automatic_failover_stops_a_controller_without_the_store(memory_path: Path) -> None:
     """It ends by itself, since it cannot know whether another has taken over."""
     config = ControllerConfig(failover="automatic", lease_s=1.0, socket_dir=memory_path)

@@ -135,6 +135,7 @@ async def test_the_watcher_outlives_a_release_that_it_waited_for(process: Proces
     assert process.put(1) == Status.APPLIED
 
 
+@pytest.mark.medium
 async def test_the_watcher_leaves_alone_a_device_that_was_closed_meanwhile(tmp_path: Path) -> None:
     """While it replaces one device, the next one of its round is closed."""
     process = Process(tmp_path, "de")
@@ -218,6 +219,7 @@ async def until_open(process: Process, before: Device) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.medium
 async def test_an_emptied_directory_becomes_a_new_device_by_itself(process: Process) -> None:
     """Also after notes were written into it; the new one takes writes, and knows that it lacks what the other had."""
     before = process.device
@@ -257,6 +259,7 @@ async def test_nothing_is_written_to_a_mount_point_without_its_disk(tmp_path: Pa
         process.device.close()
 
 
+@pytest.mark.medium
 async def test_a_directory_that_went_away_fences_its_device(process: Process) -> None:
     """It is not written to any more; released, what is at its path now is opened, and until something is, tried again."""
     process.control.check("d", process.device)

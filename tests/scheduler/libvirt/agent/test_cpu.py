@@ -6,6 +6,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from xml.etree.ElementTree import fromstring
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -58,6 +59,7 @@ def test_the_common_cpu_keeps_shared_mitigations_and_drops_what_the_newer_host_l
 hosts = st.builds(Cpu, st.just("Intel"), st.sampled_from(sorted(MODELS)), st.sets(st.sampled_from(FLAGS)).map(joined))
 
 
+@pytest.mark.medium
 @given(st.lists(hosts, min_size=1, max_size=4), st.booleans())
 def test_a_guest_gets_exactly_what_all_hosts_have(cpus, knows_other_models):
     """On whichever host it starts, and even if that host does not know the oldest one's model."""

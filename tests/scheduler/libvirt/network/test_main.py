@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 FAILING = """
 import os, structlog
 from scheduler.libvirt.network.__main__ import configure_log
@@ -18,6 +20,7 @@ except ValueError:
 """
 
 
+@pytest.mark.medium
 def test_a_traceback_in_the_log_shows_no_variables():
     """They may hold a load balancer's private key."""
     done = subprocess.run([sys.executable, "-c", FAILING], env={"KEY": "s3cr3t"}, capture_output=True, check=True)

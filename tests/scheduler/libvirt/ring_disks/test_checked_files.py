@@ -18,6 +18,7 @@ BLOCK_SECTORS = Geometry().grain_bytes // SECTOR_BYTES
 STEPS = st.tuples(st.sampled_from(["write", "zero", "lose", "rot"]), st.integers(0, SECTORS - 1), st.integers(1, 20))
 
 
+@pytest.mark.medium
 @given(st.lists(STEPS, max_size=12))
 def test_a_sector_reads_as_it_was_written_unless_it_is_damaged(steps):
     """Then it fails, until that very sector is written again."""

@@ -74,6 +74,7 @@ async def test_a_sample_opens_with_its_snapshots_and_changes(tmp_path, number):
     assert bool(list(tmp_path.rglob(f"*{SUMS_SUFFIX}"))) == (number == FORMAT_WITH_CHECKSUMS)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("number", [FORMAT, FORMAT_WITH_CHECKSUMS])
 async def test_a_sample_gets_checksums_that_protect_it(tmp_path, number):
     """Nobody needs to open the disk for that. Afterwards, damage to the reading host's copy changes no byte."""

@@ -31,6 +31,7 @@ def assert_equal_copies(*hosts):
     assert all(each == first for each in others)
 
 
+@pytest.mark.medium
 async def test_a_write_is_on_three_copies_and_a_trim_frees_all(tmp_path):
     """QEMU's own client writes, with FUA too, and reads; the disk is thin before and after."""
     async with services(tmp_path) as (a, b, c):
@@ -52,6 +53,7 @@ async def test_a_write_is_on_three_copies_and_a_trim_frees_all(tmp_path):
         assert all(host.files()[0].stat().st_blocks * 512 < MIB // 8 for host in (a, b, c))
 
 
+@pytest.mark.medium
 async def test_a_returning_copy_gets_only_what_it_has_missed(tmp_path):
     """The guest goes on with two copies, and the third catches up by itself."""
     async with services(tmp_path) as (a, b, c):
@@ -70,6 +72,7 @@ async def test_a_returning_copy_gets_only_what_it_has_missed(tmp_path):
         assert_equal_copies(a, b, c)
 
 
+@pytest.mark.medium
 async def test_a_guest_waits_for_a_majority(tmp_path):
     """With one copy a write is neither acknowledged nor failed."""
     async with services(tmp_path) as (a, b, c):
@@ -87,6 +90,7 @@ async def test_a_guest_waits_for_a_majority(tmp_path):
         assert_equal_copies(a, c)
 
 
+@pytest.mark.medium
 async def test_the_old_holder_cannot_write_after_a_handover(tmp_path):
     """The target reads through the holder before, and the old guest is refused after."""
     async with services(tmp_path, "abcd") as (a, _, _, d):
@@ -121,6 +125,7 @@ async def test_a_host_that_missed_a_takeover_serves_no_old_data(tmp_path, monkey
                 assert await tool.read(0, MIB) == DATA
 
 
+@pytest.mark.medium
 async def test_an_export_serves_only_its_server(tmp_path):
     """A guest loses a volume that went to another server, a tool cannot write, and a guessed name opens nothing."""
     async with services(tmp_path) as (a, _, _):
@@ -154,6 +159,7 @@ async def test_a_dead_clients_remaining_writes_are_dropped(tmp_path):
             assert await disk.read(0, 512) == bytes(512)
 
 
+@pytest.mark.medium
 async def test_snapshots_reverts_and_merges(tmp_path):
     """Each snapshot keeps its content, and deleted ones leave one layer."""
     async with services(tmp_path) as (a, b, c):
@@ -181,6 +187,7 @@ async def test_snapshots_reverts_and_merges(tmp_path):
         assert_equal_copies(a, b, c)
 
 
+@pytest.mark.medium
 async def test_changed_blocks_outlast_a_restart_and_a_move(tmp_path):
     """Backups stay incremental unless a writer has crashed."""
     async with services(tmp_path) as (a, b, _):
@@ -205,6 +212,7 @@ async def test_changed_blocks_outlast_a_restart_and_a_move(tmp_path):
             await b.call(ring.RingChanges("new", "newest"))
 
 
+@pytest.mark.medium
 async def test_changed_blocks_outlast_a_stop_of_all_hosts(tmp_path, monkeypatch):
     """The copies stay until the writer, which stops a moment later, has stored its list."""
     monkeypatch.setattr(service, "PEERS_STOP_S", 60.0)
@@ -225,6 +233,7 @@ async def test_changed_blocks_outlast_a_stop_of_all_hosts(tmp_path, monkeypatch)
         assert await a.call(ring.RingChanges("old", "new")) == [1]
 
 
+@pytest.mark.medium
 async def test_a_disk_takes_the_content_of_another(tmp_path):
     """It keeps its id and its snapshots, and the other one's files go."""
     async with services(tmp_path) as (a, b, _):
@@ -246,6 +255,7 @@ async def test_a_disk_takes_the_content_of_another(tmp_path):
         await b.until_node(lambda node: len(node.listing.copies) == 1)
 
 
+@pytest.mark.medium
 async def test_a_copy_is_replaced_and_the_old_one_goes_when_it_returns(tmp_path):
     """Also if the disk was deleted meanwhile. Then nothing is left on any host."""
     async with services(tmp_path, "abcd") as (a, b, c, d):
@@ -265,6 +275,7 @@ async def test_a_copy_is_replaced_and_the_old_one_goes_when_it_returns(tmp_path)
         assert await c.find() is None
 
 
+@pytest.mark.medium
 async def test_without_checksums_a_scrub_repairs_by_two_against_one(tmp_path):
     """Where all three differ it reports that, and changes nothing."""
     async with services(tmp_path, checksums=False) as (a, b, c):
@@ -282,6 +293,7 @@ async def test_without_checksums_a_scrub_repairs_by_two_against_one(tmp_path):
         assert not filecmp.cmp(a.files()[0], c.files()[0], shallow=False)
 
 
+@pytest.mark.medium
 async def test_a_restored_copy_does_not_vote(tmp_path):
     """With it and one other, the disk waits, until an operator accepts that one."""
     async with services(tmp_path) as (a, b, c):
@@ -305,6 +317,7 @@ async def test_a_restored_copy_does_not_vote(tmp_path):
             assert await disk.read(0, MIB) == OTHER
 
 
+@pytest.mark.medium
 async def test_an_id_is_taken_once(tmp_path):
     """And a change that rests on an old record is refused."""
     async with services(tmp_path) as (a, b, _):

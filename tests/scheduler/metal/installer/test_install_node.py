@@ -49,6 +49,7 @@ def install(rig, servers, order) -> list[list[contents.Area]]:
     return [contents.read_areas(disk) for disk in rig.disks]
 
 
+@pytest.mark.medium
 def test_a_system_fills_its_disk_and_knows_its_machine(rig, servers, order):
     """It mounts kept disks before new ones by UUID, has the manual's bridge, and keeps the secret from other users."""
     before = digest(rig.folder / "disk2")
@@ -77,6 +78,7 @@ def test_a_system_fills_its_disk_and_knows_its_machine(rig, servers, order):
         assert (top / FIRST_BOOT_FILE).stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.medium
 def test_each_installation_has_its_own_uuids(rig, servers, order):
     """Repeating an installation needs no further approval, and shares no identifier with the first."""
 
@@ -88,6 +90,7 @@ def test_each_installation_has_its_own_uuids(rig, servers, order):
     assert len(identifiers() | identifiers()) == 12
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("changes", "line"),
     [
@@ -110,6 +113,7 @@ def test_a_wrong_order_writes_nothing(rig, servers, order, changes, line):
     assert [digest(file) for file in sorted(rig.folder.glob("disk?"))] == before
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("content", [b"no Zstandard" * MIB, None], ids=["other", "cut"])
 def test_a_damaged_system_does_not_boot(rig, servers, order, content):
     """The order fails, the disk has no table, and the data disk is not formatted."""

@@ -60,6 +60,7 @@ def assert_written(disk, image) -> None:
     assert disk.read_bytes()[:440] == image.read_bytes()[:440]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("form", ["raw", "vhd"])
 @pytest.mark.parametrize("script", [{}, {"script": MBR}], ids=["gpt", "mbr"])
 def test_an_image_is_written_with_its_config_drives(rig, servers, form, script):
@@ -85,6 +86,7 @@ def test_holes_are_not_written(rig, servers, form):
     assert disk.stat().st_blocks * 512 < 9 * MIB
 
 
+@pytest.mark.medium
 def test_the_blocks_of_a_vhd_may_come_in_any_order(rig, servers):
     """The partition table is found though its block is the last of the file."""
     disk, image = rig.disk("A", 48), cloud_image(rig.folder / "image")
@@ -96,6 +98,7 @@ def test_the_blocks_of_a_vhd_may_come_in_any_order(rig, servers):
     assert_written(disk, image)
 
 
+@pytest.mark.medium
 def test_an_image_may_end_inside_a_sector(rig, servers):
     """The rest of that sector reads as zeros."""
     disk, image = rig.disk("A", is_used=True), cloud_image(rig.folder / "image", MBR)
@@ -105,6 +108,7 @@ def test_an_image_may_end_inside_a_sector(rig, servers):
     assert disk.read_bytes()[24 * MIB :][:512] == b"end".ljust(512, b"\0")
 
 
+@pytest.mark.medium
 def test_a_download_goes_on_at_another_server(rig, servers):
     """The second server is asked for the first byte that is missing."""
     disk, image = rig.disk("A"), cloud_image(rig.folder / "image")

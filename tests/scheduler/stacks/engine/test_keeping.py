@@ -121,6 +121,7 @@ async def test_spares_keep_their_data_and_a_rollback_only_undoes_its_own(autojum
     assert set(things.alive) == before
 
 
+@pytest.mark.medium
 async def test_a_crash_at_any_moment_keeps_it_once(autojump_clock, stacks, things):
     for tenths in range(0, 14, 2):
         await stacks.create("s", group(2), files=files())
@@ -135,6 +136,7 @@ async def test_a_crash_at_any_moment_keeps_it_once(autojump_clock, stacks, thing
         await stacks.delete("s")
 
 
+@pytest.mark.medium
 async def test_a_resource_group_needs_consent_instead(autojump_clock, stacks):
     def wanted(count):
         properties = {"count": count, "resource_def": {"type": "m.yaml"}}
@@ -145,6 +147,7 @@ async def test_a_resource_group_needs_consent_instead(autojump_clock, stacks):
         await stacks.update("s", wanted(1), files=files())
 
 
+@pytest.mark.medium
 async def test_what_a_failed_update_has_adopted_outlives_the_stack(autojump_clock, stacks, things):
     await stacks.create("s", group(2), files=files())
     await shrink(stacks)

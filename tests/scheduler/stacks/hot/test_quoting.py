@@ -136,6 +136,7 @@ outputs:
 """
 
 
+@pytest.mark.medium
 async def test_a_stored_stack_keeps_its_values_until_its_files_are_sent_again(tmp_path, monkeypatch, autojump_clock):
     """Release 0.4 stored sources without quotes. The plan of the update warns, and shows no value."""
     async with stack_cloud(tmp_path) as stacks:

@@ -6,6 +6,7 @@ import re
 import xmlrpc.client
 from unittest import mock
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -41,6 +42,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.medium
 @given(VALUES)
 def test_answers_in_xapis_form_need_no_tree(value: object) -> None:
     """Whatever their text holds, they are read as the standard reader does."""

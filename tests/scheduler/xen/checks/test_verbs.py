@@ -31,6 +31,7 @@ async def cloud(tmp_path: Path) -> AsyncIterator[CheckedCloud]:
         yield made
 
 
+@pytest.mark.medium
 async def test_a_check_changes_nothing(cloud: CheckedCloud, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every call reads, logs in or out, or is refused; even where a look by the controller would write a missing tag."""
     pool = cloud.tools.pools.hypervisor("p1")
@@ -112,6 +113,7 @@ PROBLEMS: dict[str, tuple[Callable[[CheckedCloud], object], str, str, str]] = {
 """How each is caused; status, area and subject of its finding; words of what is seen and of the remedy."""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("problem", PROBLEMS)
 async def test_a_problem_is_found_with_its_remedy(problem: str, cloud: CheckedCloud) -> None:
     """All other areas are still checked."""
@@ -123,6 +125,7 @@ async def test_a_problem_is_found_with_its_remedy(problem: str, cloud: CheckedCl
     assert {each.area for each in findings} == set(AREAS)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("days", "status"), [(10, Status.WARNING), (0, Status.FAILURE)])
 async def test_a_certificate_near_its_end_is_reported(
     days: int, status: Status, cloud: CheckedCloud, monkeypatch: pytest.MonkeyPatch
@@ -136,6 +139,7 @@ async def test_a_certificate_near_its_end_is_reported(
     assert f"xe host-reset-server-certificate host={cloud.sim.host(1).uuid}`" in found.remedy
 
 
+@pytest.mark.medium
 async def test_a_users_disk_that_passes_for_the_metadata_backup_is_reported(cloud: CheckedCloud) -> None:
     """By its name or, after a rename, by its UUID. The pool's own backup disk is not."""
     pool, name, ours = cloud.sim.pool(), "Pool Metadata Backup", {"ringstead-cluster": "c"}
@@ -161,6 +165,7 @@ async def test_a_users_disk_that_passes_for_the_metadata_backup_is_reported(clou
     assert "user's secret" not in repr(findings)
 
 
+@pytest.mark.medium
 async def test_a_renewed_master_is_trusted_as_the_controller_trusts_it(
     cloud: CheckedCloud, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -173,6 +178,7 @@ async def test_a_renewed_master_is_trusted_as_the_controller_trusts_it(
     assert with_status((*await cloud.inspect(), *await cloud.exercise()), Status.FAILURE) == {}
 
 
+@pytest.mark.medium
 async def test_a_hung_host_costs_one_time_out(cloud: CheckedCloud, monkeypatch: pytest.MonkeyPatch) -> None:
     """The other findings still come."""
     monkeypatch.setattr(verbs, "PART_S_MAX", 3.0)

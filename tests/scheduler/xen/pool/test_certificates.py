@@ -29,6 +29,7 @@ async def until(holds: Callable[[], bool]) -> None:
             await trio.sleep(0.01)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("by_authority", [False, True])
 async def test_members_are_trusted_on_the_masters_word(sim: Simulation, by_authority: bool) -> None:
     """Probes, uploads and consoles reach a member, also right after it has renewed its certificate."""

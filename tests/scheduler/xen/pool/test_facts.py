@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -26,6 +27,7 @@ records = st.dictionaries(st.sampled_from(FIELD_NAMES.split()), st.sampled_from(
 tables = st.fixed_dictionaries({name: st.dictionaries(st.sampled_from(REFS[:2]), records) for name in CLASSES})
 
 
+@pytest.mark.medium
 @given(tables)
 def test_any_records_make_an_inventory(given_tables: dict[str, dict[str, Any]]) -> None:
     """Fields of any type, references to nowhere, missing everything: facts with empty fields, never an accident."""

@@ -25,6 +25,7 @@ def test_only_names_with_a_meaning_change() -> None:
         assert disk_label(name) == vm_label(name) == name
 
 
+@pytest.mark.medium
 async def test_no_disk_becomes_the_metadata_backup(sim: Simulation, pool: XenPool) -> None:
     """Empty, from an image, from the cache, as a copy, as a snapshot and as a server's disk."""
     inventory = await pool.inventory()

@@ -179,6 +179,7 @@ async def test_a_disk_of_somebody_else_does_not_move_along(sim: Simulation, pool
     assert row(sim, "VDI", theirs)["SR"] == before[theirs]
 
 
+@pytest.mark.medium
 async def test_a_disk_that_another_tool_moved_is_known_again(sim: Simulation, pool: XenPool) -> None:
     """It has another UUID then; it goes with its server, and a volume can be taken out and deleted."""
     inventory = await pool.inventory()

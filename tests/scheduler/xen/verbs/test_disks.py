@@ -62,6 +62,7 @@ async def test_an_unplugged_volume_stays_for_a_vm_that_will_use_it(
     assert (volume not in sim.disks()) == (ours and runs)
 
 
+@pytest.mark.medium
 async def test_a_snapshot_is_freed_once_its_export_has_let_go(sim: Simulation, pool: XenPool, volume: Row) -> None:
     """With tracking its data is destroyed, and later the rest."""
     sim.pool().database.set(volume, cbt_enabled=True)
@@ -85,6 +86,7 @@ async def test_a_disk_that_a_host_keeps_is_tried_again_later(
         await pool.delete_disk("v")
 
 
+@pytest.mark.medium
 async def test_a_stored_vhd_that_cannot_be_streamed_is_refused(sim: Simulation, pool: XenPool) -> None:
     """Before a disk is made, and with the remedy; also if the file comes in small pieces."""
     sr = shared_sr(await pool.inventory()).uuid

@@ -46,6 +46,7 @@ async def test_pieces_are_large_over_tls(pool: XenPool, monkeypatch: pytest.Monk
     assert (len(pieces), b"".join(pieces)) == (4, CONTENT)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("before_head", [False, True])
 async def test_silence_before_the_first_byte_is_waited_for(
     pool: XenPool, sim: Simulation, monkeypatch: pytest.MonkeyPatch, before_head: bool
@@ -81,6 +82,7 @@ async def test_a_silent_export_ends_with_its_host_or_its_task(pool: XenPool, sim
                 await pieces_of(pool, "vhd")
 
 
+@pytest.mark.medium
 async def test_silence_has_a_limit(pool: XenPool, sim: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
     """Even if the task stays pending."""
     silent_for(sim, 3600)

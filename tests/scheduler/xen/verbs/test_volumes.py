@@ -87,6 +87,7 @@ async def test_there_and_back(sim: Simulation, pool: XenPool, image_format: Imag
     assert content_of(sim, second) == content
 
 
+@pytest.mark.medium
 async def test_an_import_that_breaks_leaves_nothing(
     sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ def disks(tmp_path: Path) -> Disks:
     return Disks(tmp_path)
 
 
+@pytest.mark.medium
 @settings(max_examples=30, deadline=None)
 @given(
     st.lists(st.tuples(st.integers(0, 4 * MIB), st.integers(1, 3 * GRAIN_BYTES), st.integers(0, 1)), max_size=8),

@@ -136,6 +136,7 @@ def test_a_slave_sends_to_the_master(xensim: Xensim) -> None:
     assert answer["ErrorDescription"] == ["HOST_IS_SLAVE", "127.0.0.1"]
 
 
+@pytest.mark.medium
 def test_disks_go_in_and_out_at_the_host_that_reaches_them(xensim: Xensim, session: Session) -> None:
     """Others redirect, without a port; raw and VHD come back without a length, and the task has succeeded."""
     vdi = session.vdi(session.local_sr(1))
@@ -398,6 +399,7 @@ def test_bytes_that_are_no_http_do_not_harm(xensim: Xensim, session: Session) ->
     assert len(session.call("host.get_all")) == 3
 
 
+@pytest.mark.medium
 def test_tls_is_verified_against_the_certificate(tmp_path: Path) -> None:
     """Its own certificate holds for each host's address; the key is for its owner only."""
     with running_xensim("--tls", "--latency", "0", "--state", str(tmp_path)) as running:

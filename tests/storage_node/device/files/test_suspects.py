@@ -95,6 +95,7 @@ def test_a_small_read_notes_it_too(tmp_path: Path):
     device.close()
 
 
+@pytest.mark.medium
 def test_a_lost_file_is_noted(tmp_path: Path):
     """A blob that is not there any more."""
     device = with_object(tmp_path / "d", 600_000)
@@ -131,6 +132,7 @@ def test_noting_never_fails(tmp_path: Path):
     Suspects(RealDisk(), str(tmp_path / "gone")).note(HASH, KEY)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("size", [len(DATA), 600_000], ids=["a record", "a file"])
 def test_a_disk_that_fails_to_read_is_noted_for_its_own_process(tmp_path: Path, size: int):
     """By a reader of another process: the object for the auditor, the error for whoever can fence the device; once."""

@@ -54,6 +54,7 @@ def audit(reader: LocalReader, *, limit: int = 3) -> tuple[int, list[Finding]]:
     return count, findings
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("checkpointed", [True, False])
 def test_a_sound_device_has_no_findings(tmp_path: Path, checkpointed: bool):
     """Objects, a blob, a tombstone, a catalog, rows: all are looked at."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -39,6 +40,7 @@ def naive(pairs: list[Pair]) -> tuple[Row, ...]:
     return tuple(found)
 
 
+@pytest.mark.medium
 @given(PAIRS)
 def test_they_are_a_sequence_of_rows(pairs: list[Pair]) -> None:
     """Tombstones and what is hidden are left out; length, order, places, slices and equality are those of the tuple."""
