@@ -39,7 +39,7 @@ from bench.systems.base import wait_s
 from bench.systems.ringstead import Ringstead
 from bench.systems.usage import cpu_of, usage_of
 
-PACKAGES = "ring storage_node replicator proxy scheduler ringstead"
+PACKAGES = "ringstead_common ring storage_node replicator proxy scheduler ringstead"
 SPEEDUP_MIN = 3
 PLAN_CPU_S_MAX = 1
 PLAN_ROUNDS = 5

@@ -219,7 +219,10 @@ def _row(body: bytes) -> list[str]:
 def connect(
     machine: Machine, database: str = "postgres", timeout_s: float | None = 120, user: str = SUPERUSER
 ) -> Iterator[Connection]:
-    """Open a session over the local socket, with the settings of SESSION. Raises GuestError if PostgreSQL is down."""
+    """Open a session over the local socket, with the settings of SESSION. Raises GuestError if PostgreSQL is down.
+
+    `timeout_s` limits each wait on the socket, not a statement's time on the server.
+    """
     # Only the superuser may choose what is logged.
     privileged = () if user == SUPERUSER else ("log_", "pg_stat_statements.")
     settings = {name: value for name, value in SESSION.items() if not name.startswith(privileged)}

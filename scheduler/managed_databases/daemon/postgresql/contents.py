@@ -269,6 +269,7 @@ def _password(verifier: str) -> str:
 
 
 def _role_names(connection: Connection) -> list[str]:
+    """Return the names of all roles, PostgreSQL's and our own among them."""
     return connection.column("SELECT rolname FROM pg_roles")
 
 

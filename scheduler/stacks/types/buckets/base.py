@@ -158,9 +158,9 @@ def _name(resource: Resource) -> str:
 
 
 async def _find(resource: Resource) -> BucketDetails | None:
-    """Return the details of a resource's bucket.
+    """Return the details of a resource's bucket, or None if it is gone.
 
-    None if it is gone, or a bucket of that name has another resource's mark.
+    Once the resource has saved its bucket's name, only a bucket with the resource's own mark counts.
     """
     with ignoring(ErrorKind.NOT_FOUND, ErrorKind.INVALID):
         hostname = urlsplit(resource.signal_url()).hostname or ""
