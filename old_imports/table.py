@@ -474,6 +474,7 @@ RENAMED = {
         name: f"ringstead.api.identity.assignments.{name}"
         for name in ("check_held", "held", "list_assignments", "list_held", "set_held")
     },
+    "ringstead.commands.cloud.volume.backups": {"duration_text": "ringstead.commands.cloud.when.duration_text"},
     "ringstead.commands.cloud.client": {
         "F": "ringstead.commands.options.F",
         "PATIENCE_S": "ringstead.commands.cloud.client.CONNECT_TIMEOUT_S",

@@ -1,5 +1,6 @@
 """The manual as a website. `make check` builds the real one."""
 
+import re
 from pathlib import Path
 
 from docs import build_site
@@ -33,7 +34,7 @@ def test_pages_outside_the_manual_are_linked_and_source_files_are_not() -> None:
     assert "](../concepts/overview.md#glossary)" in text
     assert build_site.DOCS / "concepts/overview.md" in linked
     assert "| proxy/server.py |" in text
-    assert ".py)" not in text
+    assert not re.search(r"\]\([^)]*\.py\)", text)
 
 
 def test_a_bar_in_a_table_loses_its_backslash() -> None:
