@@ -32,7 +32,8 @@ def weight_of(device: Device) -> float:
 
 def class_text(device: Device) -> str:
     """Such as `hdd, bodies only`; empty for a plain device."""
-    return ", ".join(filter(None, (device_class(device), "bodies only" * is_bodies_only(device))))
+    role = "bodies only" if is_bodies_only(device) else ""
+    return ", ".join(filter(None, (device_class(device), role)))
 
 
 def with_weight(device: Device, weight: float) -> Device:

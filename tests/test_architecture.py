@@ -130,7 +130,7 @@ PURE = {
 """What some rooms and files never import, since their decisions are free of it."""
 
 SLEEP = re.compile(r"(?<![`\w])time\.sleep\b|^from time import .*\bsleep\b", re.MULTILINE)
-HIDDEN_SLEEP = re.compile(r"Event\(\)\.wait\(\w|select\(\[\], \[\], \[\]")
+HIDDEN_SLEEP = re.compile(r"Event\(\)\.wait(?:\(\w|,)|select\(\[\], \[\], \[\]")
 PROSE = re.compile(r'""".*?"""|#[^\n]*', re.DOTALL)
 """Docstrings and comments. Parsing every file for them would take half a minute."""
 FILE_NAME = re.compile(r"(?<![\w/.*-])[\w/-]+\.py\b")

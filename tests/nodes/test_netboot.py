@@ -24,7 +24,7 @@ from ringstead.node.state import Node
 from ringstead.node.tokens import Token
 from ringstead.processes.life import one_failure
 from ringstead.services.controller.images import StoreImages
-from ringstead.services.controller.machines import ClusterSite
+from ringstead.services.controller.machines import ClusterMachineServices
 from ringstead.settings.cluster_key import load_cluster_key
 from scheduler.errors import RequestError
 from scheduler.formats.installer_protocol import CALL_BYTES_MAX
@@ -50,13 +50,13 @@ def curl(site: Site, url: str, *options: str, body: bytes = b"") -> tuple[int, b
     return int(said[-3:]), said[:-3]
 
 
-def ask_site(site: Site, host: Host, question: Callable[[ClusterSite], Awaitable[T]]) -> T:
+def ask_site(site: Site, host: Host, question: Callable[[ClusterMachineServices], Awaitable[T]]) -> T:
     """Ask as that node's controller would."""
     settings = Node.load(host.folder / "node.toml").proxy()
 
     async def ask() -> T:
         async with open_store(settings) as store:
-            return await question(ClusterSite(settings, store, load_cluster_key(settings.cluster_key_file)))
+            return await question(ClusterMachineServices(settings, store, load_cluster_key(settings.cluster_key_file)))
 
     with one_failure():
         return site.network.machines[site.hosts.index(host)].run(ask)
@@ -101,7 +101,7 @@ def test_one_node_serves_files_calls_and_proxy_dhcp(tmp_path: Path) -> None:
         assert one.json("machine", "netboot", "show")["nodes"][0]["dhcp"] == "proxy"
         os.kill(killed := dnsmasq_pid(one) or pytest.fail("no dnsmasq runs"), signal.SIGKILL)
         until(lambda: dnsmasq_pid(one) not in (0, killed))
-        service = ask_site(site, one, ClusterSite.boot_service)
+        service = ask_site(site, one, ClusterMachineServices.boot_service)
         assert service.system is not None
         assert (service.interface, service.is_own_dhcp, service.system_bytes) == ("eth0", False, 8 << 30)
         check_proxy_dhcp(site, first)
@@ -119,7 +119,7 @@ def test_one_node_serves_files_calls_and_proxy_dhcp(tmp_path: Path) -> None:
 
         (second / "system").write_bytes(b"cut short")
         assert "does not match its manifest" in one.run("machine", "image", "--from", second, code=1)
-        assert ask_site(site, one, ClusterSite.boot_service) == service
+        assert ask_site(site, one, ClusterMachineServices.boot_service) == service
         random_build(tmp_path / "third", "3.0")
         assert "Ringstead 3.0" in one.run("machine", "image", "--from", tmp_path / "third")
         assert curl(site, f"{plain}/vmlinuz")[1] == (tmp_path / "third/vmlinuz").read_bytes()
@@ -192,7 +192,7 @@ def check_downloads(site: Site, path: str, system: bytes) -> None:
     async def pieces() -> Any:
         yield system
 
-    async def save(asked: ClusterSite) -> str:
+    async def save(asked: ClusterMachineServices) -> str:
         size_bytes, md5 = await StoreImages(asked._store, segment_bytes=1).save("an image.raw", pieces())
         image = ImageRecord("i", "i", ImageState.READY, "raw", size_bytes, size_bytes, "", md5, 0.0)
         return asked.download(replace(image, object_name="an image.raw")).path
@@ -243,7 +243,7 @@ def test_nodes_share_a_range_and_pass_a_share_on_with_its_leases(tmp_path: Path)
 
 
 def check_site_without_n2(site: Site) -> None:
-    async def check(asked: ClusterSite) -> None:
+    async def check(asked: ClusterMachineServices) -> None:
         nodes = [(node.name, node.zone, node.is_in_ring, node.is_up) for node in await asked.nodes()]
         assert nodes[:3] == [("n1", "z1", True, True), ("n2", "z2", False, False), ("n3", "z2", False, True)]
         assert await asked.why_not_stop("n2", loses_system=True) == ""

@@ -55,6 +55,7 @@ from proxy.s3.xml import CONTENT_TYPE, DECLARATION, MalformedDocument, element
 from proxy.store.bucket_names import BucketNames
 from proxy.store.model import ObjectInfo, PutObjectRequest
 from proxy.store.store import ObjectStore
+from ringstead_common.control_characters import ASCII_CONTROLS, has_control
 from storage_node.wire.shares import PROJECT
 
 _STATUSES = {"200": 200, "201": 201}
@@ -205,7 +206,7 @@ def _headers(fields: Mapping[str, str]) -> dict[bytes, bytes]:
     for name, value in fields.items():
         if not (name.isascii() and name.replace("-", "").replace("_", "").replace(".", "").isalnum()):
             continue
-        if any(ord(character) < 32 or ord(character) == 127 for character in value):
+        if has_control(value, ASCII_CONTROLS):
             raise invalid_argument(name, value, "A field that becomes a header must not hold control characters.")
         if name not in _NO_HEADERS:
             headers[b"x-amz-acl" if name == "acl" else name.encode()] = value.encode()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ringstead.commands.cloud.printing import action_text, stage_text, task_title
-from ringstead.commands.cloud.progress import Progress
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError
 
 if TYPE_CHECKING:

@@ -14,9 +14,10 @@ import click
 from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.figures import size_text
 from ringstead.commands.options import config_option, data_option, json_option
-from ringstead.commands.output import count_text, duration_text, print_table
+from ringstead.commands.output import count_text, print_table
 from ringstead.commands.sizes import LIMIT
 from ringstead.errors import UsageError
+from ringstead_common.duration_text import short_duration
 
 if TYPE_CHECKING:
     from proxy.conversion.progress import Conversion
@@ -194,7 +195,7 @@ def _lines(conversion: Conversion, now_us: int) -> Iterator[str]:
     progress, bucket, policy = conversion.progress, conversion.bucket, name_of(conversion.policy)
     converted = f"{count_text(progress.converted_objects, 'object')} ({size_text(progress.converted_bytes)})"
     if conversion.finished:
-        took = duration_text(max(0, progress.finished_us - conversion.started_us) / 1e6)
+        took = short_duration(max(0, progress.finished_us - conversion.started_us) / 1e6, coarse=True)
         yield f"{bucket} has the policy {policy}. Converted {converted} in {took}."
         return
     limit = f", at most {size_text(conversion.bytes_per_s)}/s" if conversion.bytes_per_s else ""

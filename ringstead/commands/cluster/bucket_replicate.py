@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -14,10 +13,12 @@ import click
 from ringstead.commands.cluster.bucket_lookup import lookup_bucket
 from ringstead.commands.cluster.remotes import with_sites
 from ringstead.commands.options import config_option, data_option, json_option
-from ringstead.commands.output import count_text, duration_text, print_table
+from ringstead.commands.output import count_text, print_table
+from ringstead.commands.progress import Progress
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import Base, decimal_size_text, parse_size
 from ringstead_common.control_characters import escape_unprintable
+from ringstead_common.duration_text import short_duration
 from ringstead_common.messages import short
 
 if TYPE_CHECKING:
@@ -149,7 +150,9 @@ async def show(sites: Sites, source: ContainerSettings, target: str | None, *, w
 
     from proxy.sites.status import status_of
 
-    store, terminal, next_line_s = sites.store, sys.stderr.isatty(), 0.0
+    store = sites.store
+    progress = Progress(fit=True, timed=False)
+    next_line_s = 0.0
     verified: set[str] = set()  # links whose targets are listed during this wait, by the daemon or here
     while True:
         source = await store.settings(source.account, source.container)
@@ -164,13 +167,12 @@ async def show(sites: Sites, source: ContainerSettings, target: str | None, *, w
             continue
         if not (wait and busy):
             break
-        if terminal or trio.current_time() >= next_line_s:
+        if progress.is_on_terminal or trio.current_time() >= next_line_s:
             next_line_s = trio.current_time() + LOG_LINE_S
             text = f"{sum(one.backlog for one in busy):,} waiting; {busy[0].progress.problem or busy[0].state}"
-            click.echo(f"\r{text[:79]}\x1b[K" if terminal else text, nl=not terminal, err=True)
+            progress.show(text)
         await trio.sleep(POLL_S)
-    if terminal and wait:
-        click.echo("\r\x1b[K", nl=False, err=True)
+    progress.clear()
     print_statuses(statuses, store.now_us(), as_json)
     return int(wait and (not statuses or any(one.state != "in sync" for one in statuses)))
 
@@ -186,7 +188,7 @@ def print_statuses(statuses: Sequence[LinkStatus], now_us: int, as_json: bool) -
     rows = [
         [
             *(printable(one.container), one.link.target, one.state, f"{one.backlog:,}", f"{one.failed_count:,}"),
-            duration_text(one.oldest_s(now_us)) if one.oldest_us else "",
+            short_duration(one.oldest_s(now_us), coarse=True) if one.oldest_us else "",
             rules_text(one.link),
         ]
         for one in statuses

@@ -31,6 +31,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from ringstead.errors import RingsteadError, UsageError
 from ringstead_common.text import NotText, text_of
+from ringstead_common.waiting import backoff_s
 
 T = TypeVar("T")
 Style = Literal["path", "host"]
@@ -172,7 +173,7 @@ class Retries:
         patient = failure.unreachable or failure.throttled_s is not None
         if not failure.again or count >= (self._most_unreachable if patient else self._most):
             raise failure
-        pause_s = min(self._longest_s, self._first_s * 2 ** (count - 1))
+        pause_s = backoff_s(count, self._first_s, self._longest_s)
         if self.stop.wait(max(pause_s * random.uniform(0.5, 1.0), failure.throttled_s or 0)):
             raise Stopped
 

@@ -14,9 +14,10 @@ from ringstead.commands.imports.compare import KeyVerdict
 from ringstead.commands.imports.remarks import Level, Remark
 from ringstead.commands.imports.results import Failed, Result
 from ringstead.commands.imports.survey import BucketPlan
-from ringstead.commands.output import count_text, decimal_size_text, duration_text, print_table
+from ringstead.commands.output import count_text, decimal_size_text, print_table
 from ringstead.errors import UsageError
 from ringstead_common.control_characters import escape_unprintable
+from ringstead_common.duration_text import short_duration
 
 _SHOWN: Final = 10
 """Failures that are printed; all are in a file."""
@@ -118,10 +119,9 @@ def check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: 
 
 def print_result(result: Result, took_s: float, failed_file: Path) -> None:
     """What was copied, and what was not."""
-    click.echo(
-        f"\ncopied {count_text(result.copied, 'object')} ({decimal_size_text(result.copied_bytes)})"
-        f" in {duration_text(took_s)}; {count_text(result.compared[KeyVerdict.SAME], 'object')} the same on both servers"
-    )
+    copied = f"{count_text(result.copied, 'object')} ({decimal_size_text(result.copied_bytes)})"
+    same = count_text(result.compared[KeyVerdict.SAME], "object")
+    click.echo(f"\ncopied {copied} in {short_duration(took_s, coarse=True)}; {same} the same on both servers")
     for count, text in (
         (result.restored, "restored, which lifecycle rules had deleted or hidden here"),
         (result.deleted, "deleted in Ringstead, as at the source"),

@@ -458,7 +458,7 @@ class Transfer:
         failed = False
         if failure.code in ("NoSuchKey", "NoSuchVersion", "404"):  # HEAD has no code
             self._report.vanished(job.pair, job.listed.key)
-        elif ours and DELETED_BY_CLIENT in str(failure):
+        elif ours and _was_deleted_by_client(failure):
             self.note(job, job.listed, job.listed.etag)
         elif not (ours and failure.status == 412):  # else somebody was quicker, and the last comparison judges that
             changed = "it was changed while it was copied; the next run compares it again"
@@ -562,3 +562,8 @@ def _is_md5(etag: str, answer: Mapping[str, Any]) -> bool:
     """The etag can be the object's MD5. With keys of KMS it looks like one and is none."""
     encrypted = str(answer.get("ServerSideEncryption", "")).startswith("aws:kms")
     return not encrypted and _MD5.fullmatch(etag) is not None
+
+
+def _was_deleted_by_client(failure: S3Failure) -> bool:
+    """Whether Ringstead has refused the write because a client deleted the object. Only the answer's text says that."""
+    return DELETED_BY_CLIENT in str(failure)

@@ -25,8 +25,10 @@ from typing import Final
 import click
 
 from ringstead.commands.imports.endpoints import Stopped
-from ringstead.commands.output import decimal_size_text, duration_text
+from ringstead.commands.output import decimal_size_text
+from ringstead.commands.progress import ERASE_LINE
 from ringstead_common.control_characters import escape_unprintable
+from ringstead_common.duration_text import short_duration
 
 Task = Callable[[], None]
 TERMINAL_PERIOD_S: Final = 0.5
@@ -189,7 +191,7 @@ class Progress:
 def show(text: str) -> None:
     """Replace the last line of a terminal. Elsewhere nothing is shown."""
     if sys.stderr.isatty():
-        click.echo(f"\r\033[K{escape_unprintable(text)}", err=True, nl=False)
+        click.echo(ERASE_LINE + escape_unprintable(text), err=True, nl=False)
 
 
 def progress_text(done: Amount, all_: Amount, lately: Amount, span_s: float) -> str:
@@ -209,4 +211,4 @@ def progress_text(done: Amount, all_: Amount, lately: Amount, span_s: float) -> 
         for amount, part in ((left.objects, lately.objects), (left.size_bytes, lately.size_bytes))
         if amount > 0 and part > 0
     ]
-    return f"{text}, {duration_text(max(spans) * span_s)} left" if spans else text
+    return f"{text}, {short_duration(max(spans) * span_s, coarse=True)} left" if spans else text

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
 from collections.abc import Set
 from dataclasses import asdict
@@ -24,6 +23,7 @@ from ringstead.node.approval import Survey
 from ringstead.node.planning import holders
 from ringstead.node.record import Member, canonical
 from ringstead.settings.config import ProxyConfig
+from ringstead_common.waiting import pause
 
 EXIT_NO: Final = 3
 
@@ -121,7 +121,7 @@ def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool, 
         lambda: run_command(lambda: _permission(settings, name, power_off=power_off)),
         wait_s,
         now_s=time.monotonic,
-        pause=threading.Event().wait,
+        pause=pause,
         on_waiting=lambda reason: click.echo(f"waiting: {reason}", err=True),
     )
     if as_json:

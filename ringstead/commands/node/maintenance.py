@@ -26,10 +26,10 @@ from proxy.monitoring.health.names import listed
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import run_command
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.groups import Group
 from ringstead.commands.node.session import connected, survey, this_node
 from ringstead.commands.options import json_option
+from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.health.loss import may_stop
 from ringstead.node.controllers.roles import ControllerState, ask_controller, list_controllers

@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from proxy.store.model import StoreError
-from ringstead.commands.cloud.progress import Progress
+from ringstead.commands.progress import Progress
 from ringstead.control_data.archive import Backup
 from ringstead.errors import ClusterDown, UsageError
 from ringstead_common.trio_waiting import polls

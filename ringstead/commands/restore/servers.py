@@ -17,8 +17,8 @@ import click
 
 from ringstead.commands.cloud.client import WAIT_STEP_S, Controller
 from ringstead.commands.cloud.following import REFUSALS_MAX
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.output import safe_text
+from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError
 from scheduler.backups.losses import Loss, choose_contents
 from scheduler.records.types import TaskState

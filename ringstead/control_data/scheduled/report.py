@@ -16,8 +16,8 @@ from proxy.store.model import StoreError
 from ringstead.control_data.scheduled.ledger import GOOD, Entry, Ledger, Schedule
 from ringstead.control_data.scheduled.records import BackupRecords
 from ringstead.processes.findings import Finding
-from ringstead.settings.figures import duration_text
 from ringstead_common.control_characters import escape_unprintable
+from ringstead_common.duration_text import short_duration
 
 CONTROL_BACKUP: Final = "control-backup"
 PROBLEMS: Final = ("none", "old", "failing", "paused", "unpruned")
@@ -62,8 +62,10 @@ class BackupReport:
         """One line for `status`."""
         if self.schedule is None:
             return "none is scheduled; `ringstead backup control set --to …` protects keys, users and records"
-        plan = f"every {duration_text(self.schedule.interval_s)} to {self.schedule.target}"
-        last = f"the last {duration_text(self.age_s)} ago, {self.kept:,} kept" if self.last else "none yet"
+        plan = f"every {short_duration(self.schedule.interval_s, coarse=True)} to {self.schedule.target}"
+        last = (
+            f"the last {short_duration(self.age_s, coarse=True)} ago, {self.kept:,} kept" if self.last else "none yet"
+        )
         parts = ["paused" if "paused" in self.problems else last, plan]
         if self.last and self.last.silent_nodes:
             parts.append(f"the last one lacks the own settings of {self.last.silent_nodes}")
@@ -84,7 +86,7 @@ class BackupReport:
         elif "none" in self.problems:
             text = "there is no backup of control data yet"
         elif "old" in self.problems and self.age_s:
-            text = f"the last backup of control data is {duration_text(self.age_s)} old"
+            text = f"the last backup of control data is {short_duration(self.age_s, coarse=True)} old"
         elif "old" in self.problems:
             text = "the last backup of control data has a time in the future"
         else:

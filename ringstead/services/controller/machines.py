@@ -56,7 +56,7 @@ def _explained() -> Iterator[None]:
         raise ClusterUnavailable(f"the cluster cannot answer now: {str(error) or type(error).__name__}") from error
 
 
-class ClusterSite:
+class ClusterMachineServices:
     """Gives the tasks of machines the cluster's nodes, boot servers and tokens. `MachineServices` documents its methods."""
 
     def __init__(self, settings: ServiceConfig, store: ObjectStore, key: bytes) -> None:

@@ -171,7 +171,7 @@ async def _subnet_fields(visit: Visit) -> list[Field]:
     return [
         Field("cidr", "Subnet", value=free, help="IPv4 or IPv6, in CIDR notation."),
         Field("dns", "DNS servers", help="Separated by commas."),
-        *[select("dhcp", "DHCP", _DHCP, advanced=True)] * things.has_libvirt(visit),
+        *([select("dhcp", "DHCP", _DHCP, advanced=True)] if things.has_libvirt(visit) else []),
         Field("gateway", "Gateway", help="Empty means the first address. Write none for no gateway.", advanced=True),
         Field("range_start", "First address to allocate", advanced=True),
         Field("range_end", "Last address to allocate", advanced=True),
@@ -300,8 +300,9 @@ async def _subnet_edit_form(visit: Visit) -> Form:
         Field("gateway", "Gateway", value=subnet.gateway),
         Field("range_start", "First address to allocate", value=subnet.range_start),
         Field("range_end", "Last address to allocate", value=subnet.range_end),
-        *[Field("dhcp", "DHCP", "checkbox", value=has_dhcp)] * things.has_libvirt(visit),
     ]
+    if things.has_libvirt(visit):
+        fields.append(Field("dhcp", "DHCP", "checkbox", value=has_dhcp))
     until = "until they renew their DHCP lease" if has_dhcp else "at their first boot"
     return Form(fields, f"Existing guests keep their current settings {until}.", submit="Save")
 

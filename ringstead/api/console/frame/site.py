@@ -252,8 +252,9 @@ def _is_secure(visit: Visit) -> bool:
 
 
 def _cookie_name(visit: Visit) -> str:
-    """A cookie with the prefix __Host- can't be set by a bucket's website on a neighbouring domain."""
-    return "__Host-" * _is_secure(visit) + visit.sessions.cookie_name
+    """Return the session cookie's name. With the prefix __Host-, no bucket's website on a neighbouring domain can set it."""
+    prefix = "__Host-" if _is_secure(visit) else ""
+    return prefix + visit.sessions.cookie_name
 
 
 def _set_cookie(visit: Visit, response: Response) -> None:

@@ -15,7 +15,7 @@ import trio
 import xxhash
 
 from ringstead.commands.access import cluster_settings
-from ringstead.commands.cloud.progress import Progress
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.wire_tls import client_context

@@ -26,8 +26,8 @@ import click
 
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.options import given, project_option
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.options import config_option, data_option
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError, UsageError
 from ringstead_common.messages import short
 from ringstead_common.waiting import polls

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from ringstead.commands.cloud.client import WAIT_STEP_S
 from ringstead.commands.cloud.database.text import command_text, state_text
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError
 from ringstead_common.waiting import pause
 from scheduler.requests.databases import ListDatabases, ShowDatabase

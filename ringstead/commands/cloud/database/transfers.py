@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ringstead.commands.cloud.database.options import instance_argument
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.output import print_note, safe_text
+from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.settings.sizes import size_text
 from ringstead_common.waiting import polls

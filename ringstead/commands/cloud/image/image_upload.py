@@ -20,7 +20,7 @@ import trio
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import cluster_settings, open_cluster, run_command
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.progress import Progress
+from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.services.controller.images import PIECE_BYTES, StoreImages
 from ringstead.settings.config import ProxyConfig

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ringstead.commands.cloud.client import Controller
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session, pass_session
 from ringstead.commands.output import count_text
+from ringstead.commands.progress import Progress
 from ringstead.errors import UsageError
 from ringstead_common.control_characters import replace_unprintable
 from ringstead_common.duration_text import short_duration

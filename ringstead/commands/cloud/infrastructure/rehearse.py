@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ringstead.commands.cloud.options import cloud_command
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.when import Duration
 from ringstead.commands.output import print_table
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:

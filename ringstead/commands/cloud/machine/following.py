@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from ringstead.commands.cloud.machine.text import command_text, say
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session
+from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.settings.sizes import size_text
 from ringstead_common.waiting import pause, polls

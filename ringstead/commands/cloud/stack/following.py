@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session
 from ringstead.commands.output import safe_text
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError
 from ringstead_common.waiting import polls
 from scheduler.requests.stacks import FindStack, ListStackEvents

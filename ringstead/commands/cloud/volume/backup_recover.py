@@ -16,7 +16,6 @@ import click
 
 from ringstead.commands.cloud.client import CONTROLLER, Controller
 from ringstead.commands.cloud.options import cloud_command
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.volume.backup_replicate import (
     BackupRow,
     fields_of,
@@ -25,6 +24,7 @@ from ringstead.commands.cloud.volume.backup_replicate import (
     with_replicas,
 )
 from ringstead.commands.cluster.bucket_replicate import printable
+from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead_common.messages import short
 from scheduler.requests.backups import RecoverBackup

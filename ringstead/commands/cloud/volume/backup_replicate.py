@@ -13,11 +13,11 @@ import click
 
 from ringstead.commands.cloud.options import cloud_command, given
 from ringstead.commands.cloud.printing import ColumnsOf, show_list
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.cluster.bucket_compare import compare_link
 from ringstead.commands.cluster.bucket_replicate import chosen_link, printable, rate_of, set_link, show, stop_link
 from ringstead.commands.cluster.remotes import with_sites
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.progress import Progress
 from ringstead.commands.cloud.session import Session, pass_session
+from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.requests.storage import ReplaceDrive, ShowDriveProgress
 

@@ -28,9 +28,10 @@ from ringstead.commands.imports.options import (
     state_option,
 )
 from ringstead.commands.options import data_option, json_option
-from ringstead.commands.output import count_text, duration_text
+from ringstead.commands.output import count_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead_common.control_characters import escape_unprintable
+from ringstead_common.duration_text import short_duration
 
 if TYPE_CHECKING:
     from ringstead.commands.imports.results import Result
@@ -285,7 +286,7 @@ def _print_result(result: Result, took_s: float, failed_file: Path, verified: bo
 
     if verified:
         same = count_text(result.compared[KeyVerdict.SAME], "object")
-        click.echo(f"\nread in {duration_text(took_s)}: {same} the same on both servers")
+        click.echo(f"\nread in {short_duration(took_s, coarse=True)}: {same} the same on both servers")
         if count := result.compared[KeyVerdict.GONE] + result.compared[KeyVerdict.OTHER]:
             click.echo(f"{count_text(count, 'object')} only in Ringstead")
         print_failures(result.failed, failed_file, "not the same")

@@ -244,7 +244,7 @@ class Transfer:
             failure.again = True  # the next attempt sees who was quicker: a client, or an attempt whose answer was lost
         if failure.status == 400 and _expires_soon(there.metadata):
             return Outcome.VANISHED
-        if there.pins and failure.status in (400, 409) and "Not imported" not in str(failure):
+        if there.pins and failure.status in (400, 409) and not _is_superseded(failure):
             check_whole(self._source, plan.source.account, there)
             raise NotYet(str(failure)) from failure
         raise failure
@@ -295,3 +295,8 @@ def _differences(step: Step, wanted: Described, here: Described) -> list[str]:
 def _expires_soon(metadata: Fields) -> bool:
     at = metadata.get(DELETE_AT, "")
     return at.isdecimal() and int(at) <= time.time() + _EXPIRES_SOON_S
+
+
+def _is_superseded(failure: SwiftFailure) -> bool:
+    """Whether Ringstead has refused the write as an import. Swift's errors have no code, so this reads the answer's text."""
+    return "Not imported" in str(failure)

@@ -11,7 +11,7 @@ import click
 
 from ringstead.commands.output import print_note, safe_text
 
-_ERASE_LINE: Final = "\r\x1b[K"
+ERASE_LINE: Final = "\r\x1b[K"
 _SECONDS_WIDTH: Final = 10
 """The room for the seconds that follow the line on a terminal."""
 
@@ -61,7 +61,7 @@ class Progress:
             if self._timed:
                 line += f"  {time.monotonic() - self.began:.0f} s"
             if line != self._shown:
-                click.echo(_ERASE_LINE + line, nl=False, err=True)
+                click.echo(ERASE_LINE + line, nl=False, err=True)
         elif line != self._shown:
             click.echo(line, err=True)
         self._shown = line
@@ -86,5 +86,5 @@ class Progress:
     def clear(self) -> None:
         """Erase the line from a terminal."""
         if self._shown and self.is_on_terminal:
-            click.echo(_ERASE_LINE, nl=False, err=True)
+            click.echo(ERASE_LINE, nl=False, err=True)
             self._shown = ""
