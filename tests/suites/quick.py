@@ -22,7 +22,7 @@ from typing import Final
 
 import pytest
 
-TESTS_END_S: Final = 100
+TESTS_END_S: Final = 90
 """No test begins later. That leaves time for the last one, and for pytest's report."""
 FILES_MAX: Final = 120
 """More files would take longer to collect than to run."""
