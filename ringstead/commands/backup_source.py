@@ -131,7 +131,7 @@ def _read(source: BackupSource, scratch: Path) -> Backup:
         if key.id != header.recovery_id:
             raise UsageError(f"this backup needs the recovery key with the id {header.recovery_id}, not {key.id}")
         with tempfile.TemporaryFile(dir=scratch) as plain:
-            plain.writelines(sealed_archive.unseal(file, header, key.site_key(header.salt)))
+            plain.writelines(sealed_archive.unseal(file, header.file_key(key)))
             plain.seek(0)
             return archive.read(plain, scratch)
 

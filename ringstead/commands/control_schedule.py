@@ -72,7 +72,7 @@ def set_(
             click.echo(f"{schedule.target} has this cluster's backups from before a restore, so {_PAUSED}")
             return
         if await machine.store.keys.site_key() is None:
-            await make_recovery_key(machine.store, None)
+            await make_recovery_key(machine.store, None, machine.settings.cluster_key_file)
         await records.set_schedule(schedule)
         await records.resume()
         if ledger.last_good(schedule.target) is None or ledger.failures:
@@ -90,13 +90,14 @@ def set_(
 def show(data: Path, config: Path | None, as_json: bool) -> None:
     """Show the schedule and how its backups stand."""
     from ringstead.control_data.scheduled.records import BackupRecords
-    from ringstead.control_data.scheduled.report import BackupReport
+    from ringstead.control_data.scheduled.report import BackupReport, with_keys
 
     async def work(machine: Machine) -> tuple[BackupReport, str | None]:
         records = BackupRecords(machine.store)
         key = await machine.store.keys.site_key()
         schedule = await records.schedule()
         report = BackupReport.of(schedule, await records.ledger(), records.now_s()) if schedule else BackupReport()
+        report = await with_keys(report, records, machine.settings.cluster_key_file)
         return report, key.recovery_id if key else None
 
     report, key_id = _with_machine(data, config, work)

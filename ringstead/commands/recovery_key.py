@@ -29,13 +29,15 @@ def recovery() -> None:
 @config_option
 def create(replace: bool, data: Path, config: Path | None) -> None:
     """Make a recovery key, and print it once."""
-    from ringstead.commands.access import with_store
+    from ringstead.commands.access import Target, with_store
+
+    key_file = Target(data, config).settings().cluster_key_file
 
     async def work(store: ObjectStore) -> None:
         present = await store.keys.site_key()
         if present and not replace:
             raise UsageError(f"the cluster has the recovery key {present.recovery_id}; if it is lost, add --replace")
-        await make_recovery_key(store, present)
+        await make_recovery_key(store, present, key_file)
         if present:
             click.echo(f"Earlier backups need the key {present.recovery_id}. Next: ringstead backup control run")
 
@@ -59,13 +61,15 @@ def check(recovery_key_file: str | None, data: Path, config: Path | None) -> Non
     click.echo(f"This is the recovery key in force, {key.id}.")
 
 
-async def make_recovery_key(store: ObjectStore, present: SiteKey | None) -> None:
-    """Print a new recovery key, and put it in force. Raises RingsteadError.
+async def make_recovery_key(store: ObjectStore, present: SiteKey | None, key_file: Path) -> None:
+    """Print a new recovery key, put it in force, and deposit the cluster keys for it. Raises RingsteadError.
 
     It is printed first. Otherwise a crash could leave a key in force that nobody has seen.
     """
     from proxy.store.encryption.recovery_key import KEY_BYTES, SALT_BYTES, RecoveryKey
     from proxy.store.model import StoreError
+    from ringstead.control_data.key_deposits import deposit_keys
+    from ringstead.settings.cluster_key import load_key_generations
 
     key = RecoveryKey(os.urandom(KEY_BYTES))
     click.echo(f"Recovery key {key.id}:\n\n    {key.text}\n")
@@ -74,3 +78,9 @@ async def make_recovery_key(store: ObjectStore, present: SiteKey | None) -> None
     except StoreError as error:
         raise RingsteadError(f"this key may not be in force ({error}); see `ringstead key recovery check`") from error
     click.echo("Write it down, and keep it away from the cluster. It is not stored, and no backup opens without it.")
+    try:
+        await deposit_keys(store, load_key_generations(key_file))
+    except StoreError as error:
+        raise RingsteadError(
+            f"the key is in force, but no copy of the cluster keys is sealed for it ({error}); make a backup now"
+        ) from error

@@ -25,12 +25,13 @@ from ringstead.control_data.replication import read_marker
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path
 from ringstead.control_data.store_records import NODES, read_records
 from ringstead.control_data.stored_database import BLOCK_BYTES, StoredDatabase
-from ringstead.errors import ConfigError, RingsteadError
+from ringstead.errors import ConfigError, RingsteadError, UsageError
 from ringstead.node import own_files
 from ringstead.node.record import Record
-from ringstead.settings.cluster_key import is_copy, load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys, is_copy, parse_key_file
 from ringstead.settings.config import ControllerConfig, ProxyConfig, ServiceConfig
 from ringstead.settings.config_file import load, load_any, read_document
+from ringstead.settings.key_generations import Generations
 from ringstead.settings.sizes import size_text
 
 _PATTERNS: Final = ("*.toml", "*.ring", "*.memory", "node.json", "controllers.json", "credentials.env")
@@ -48,6 +49,15 @@ def require_room(folder: Path, size_bytes: int) -> None:
     free_bytes = shutil.disk_usage(folder).free
     if free_bytes < size_bytes:
         raise RingsteadError(f"{folder} has {size_text(free_bytes)} free, and the backup needs {size_text(size_bytes)}")
+
+
+def saved_generations(backup: Backup) -> Generations:
+    """Return the cluster keys that a backup has. Raises UsageError."""
+    content = next((one.data for one in backup.files if one.path == backup.places.key_file), b"")
+    try:
+        return parse_key_file(content)
+    except ValueError:
+        raise UsageError("the backup has no cluster key that this version can read; use another backup") from None
 
 
 async def collect(
@@ -73,7 +83,7 @@ async def collect(
     controller_file = next((path for path, one in services.items() if isinstance(one, ControllerConfig)), None)
     controller = load(ControllerConfig, controller_file) if controller_file else None
     records = await read_records(store)
-    stored, image = StoredDatabase(store, load_cluster_key(proxy.cluster_key_file)), scratch / "controller.db"
+    stored, image = StoredDatabase(store, cluster_keys(proxy.cluster_key_file)), scratch / "controller.db"
     scheduler = image if await _copy_database(controller, stored, image, spare_bytes) else b""
     files = _files(folder, [*services, *more_files], list(services.values()), proxy.devices_dir)
     places = Places(folder, proxy_file, normal(proxy.cluster_key_file), controller_file)
@@ -108,7 +118,8 @@ def _files(folder: Path, named: list[Path], services: list[ServiceConfig], devic
                 paths.add(value)
         if isinstance(config, ControllerConfig) and config.topology_file:
             paths.update(config.topology_file.with_suffix(suffix) for suffix in (".memory", ".ring"))
-    files = [_saved(path) for path in sorted(set(map(normal, paths))) if path.is_file()]
+    key_files = [config.cluster_key_file for config in services]
+    files = [_saved(path) for path in own_files.without_identity(map(normal, paths), key_files)]
     links = [path for path in sorted(normal(devices).glob("*")) if path.is_symlink()]
     return (*files, *(SavedFile(path, 0, *_owners(path.parent), link=os.readlink(path)) for path in links))
 

@@ -76,9 +76,9 @@ class StoredBackup:
         return parsed if parsed.name == name else None
 
 
-def cluster_id(cluster_key: bytes) -> str:
-    """A public name of a cluster, which a restore keeps."""
-    return hmac.digest(cluster_key, b"ringstead cluster id", "sha256")[:4].hex()
+def cluster_id(first_key: bytes) -> str:
+    """A public name of the cluster that began with this key. Restores and rotations keep it."""
+    return hmac.digest(first_key, b"ringstead cluster id", "sha256")[:4].hex()
 
 
 def newest(backups: Sequence[StoredBackup], place: str) -> StoredBackup:

@@ -26,7 +26,7 @@ from typing import Final, TypeVar
 
 from proxy.store.encryption.keyring import unseal
 from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
-from ringstead.control_data.backup import normal
+from ringstead.control_data.backup import normal, saved_generations
 from ringstead.control_data.bucket_records import BUCKET_KINDS, would_change
 from ringstead.control_data.held_tasks import RESTORED, hold_tasks
 from ringstead.control_data.replication import marker_path, read_marker, write_marker
@@ -44,10 +44,10 @@ from ringstead.control_data.store_records import (
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.one_machine.home import HOME_NAME
 from ringstead.processes.control import ask, control_path
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import load_key_generations
 from ringstead.settings.config import ControllerConfig, ServiceConfig
 from ringstead.settings.config_file import load, parse
-from ringstead_common.text import plain_utf8, text_of
+from ringstead_common.text import text_of
 
 C = TypeVar("C", bound=ServiceConfig)
 
@@ -87,10 +87,7 @@ def settings_after(backup: Backup, config_class: type[C], path: Path) -> C:
 
 def check_cluster(backup: Backup, key_file: Path) -> None:
     """Check that an existing key file is of the backup's cluster. Raises UsageError."""
-    saved = _find(backup, backup.places.key_file)
-    if key_file.exists() and (
-        not saved or bytes.fromhex(plain_utf8(saved.data).decode()) != load_cluster_key(key_file)
-    ):
+    if key_file.exists() and saved_generations(backup).first.key != load_key_generations(key_file).first.key:
         raise UsageError(f"{key_file} is not the key of the backup's cluster; restore into an empty folder")
 
 

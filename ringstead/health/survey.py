@@ -153,7 +153,9 @@ async def _ask_store(store: ObjectStore, answers: Mapping[int, Statistics | None
     if can_read:
         sealer = Sealer(load_cluster_key(machines.settings.cluster_key_file), SEALING_PURPOSE)
         links = await poll_once(store, sealer, ASK_S_MAX)
-    backups = await read_report(BackupRecords(store), ASK_S_MAX) if can_read and not cluster.is_copy else None
+    backups = None
+    if can_read and not cluster.is_copy:
+        backups = await read_report(BackupRecords(store), ASK_S_MAX, machines.settings.cluster_key_file)
     return StoreFacts(verdict, answers, census, problem, forecast, held_up, links, backups)
 
 

@@ -2,13 +2,15 @@
 
 Most of a node's folder is the same on all nodes, or is written at every start. Each agent describes the rest: its settings
 and the files that they name, where its disks are mounted, and the identity of its host.
+
+Invariant: the node's own key, `identity.pem`, is in no backup and no answer, even if a setting names it.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -114,11 +116,18 @@ def describe(node: Node) -> OwnFiles:
     try:
         mounts = disks.read_mounts()
         folders = {name: _folder(path, mounts, _device_uuid(path)) for name, path in node.disk_paths().items()}
-        files = tuple(_file(path) for path in sorted(set(_paths(node))) if path.is_file())
+        files = tuple(_file(path) for path in without_identity(_paths(node), [node.directory.key_file]))
         host = _host(node, mounts) if node.settings.config.run_compute else None
         return OwnFiles(node.member.number, node.settings.file.read_text(), files, folders, host)
     except OSError as error:
         raise RingsteadError(f"{node.member} can't read {error.filename}: {error.strerror}") from error
+
+
+def without_identity(paths: Iterable[Path], key_files: Iterable[Path]) -> list[Path]:
+    """Return the files that exist, sorted, but not the node's own key beside one of these cluster keys. Raises OSError."""
+    identities = [path for key_file in key_files if (path := key_file.with_name("identity.pem")).exists()]
+    files = sorted({path for path in paths if path.is_file()})
+    return [path for path in files if not any(map(path.samefile, identities))]
 
 
 def _paths(node: Node) -> Iterator[Path]:

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from ringstead.one_machine.layout import DataDirectory
-from ringstead.settings.cluster_key import write_private
+from ringstead.settings.cluster_key import parse_key_file, write_private
 
 HOME_NAME: Final = "cluster.home"
 _MACHINE_ID: Final = Path("/etc/machine-id")
@@ -104,9 +104,14 @@ def is_twin(path: Path, here: Path) -> bool:
     except OSError:
         return False
     try:
-        return DataDirectory(path).key_file.read_bytes() == DataDirectory(here).key_file.read_bytes()
-    except OSError as error:
+        return _first_key(path) == _first_key(here)
+    except (OSError, ValueError) as error:
         return isinstance(error, PermissionError)
+
+
+def _first_key(folder: Path) -> bytes:
+    """Return the key that a folder's cluster began with, whatever the file's mode. Raises OSError and ValueError."""
+    return parse_key_file(DataDirectory(folder).key_file.read_bytes()).first.key
 
 
 def _has_lasting_id() -> bool:

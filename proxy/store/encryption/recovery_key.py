@@ -6,6 +6,10 @@ operator.
 Idea: recovery key and salt give the site key. The keyring holds the site key, and each purpose derives its own key from
 that. Whatever is encrypted names the salt, so the recovery key alone opens it.
 
+Whoever has a copy of the keyring has the site key. So the recovery key also gives an X25519 key pair, and the site key
+carries its public half. What is sealed for that, by HPKE (RFC 9180), nothing in the cluster opens. Anything that holds the
+cluster's keys must be sealed so.
+
 In the keyring a site key is a secret that no key points to. So no client can name it, and no rotation replaces it by random
 bytes, also in earlier releases. The newest one is in force.
 
@@ -20,17 +24,28 @@ import base64
 import hashlib
 import hmac
 import re
+import struct
 from dataclasses import dataclass, field
 from typing import Final
 
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives import hpke
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+
 from proxy.store.encryption.keyring import Keyring, Secret
+from proxy.store.model import Undecryptable
 
 KEY_BYTES: Final = 20
 SALT_BYTES: Final = 16
 ID_BYTES: Final = 4
 SECRET_NAME: Final = "site key"
 """No key's name has a space."""
+SEAL_BYTES: Final = 32 + 16
+"""What HPKE adds to a text: an X25519 public key and a tag."""
 
+_SUITE: Final = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.AES_256_GCM)
+_STORED: Final = struct.Struct(f"{SALT_BYTES}s{ID_BYTES}s32s32s")
+"""A site key in the keyring: its salt, the recovery key's id, its value, and the public key."""
 _PREFIX: Final = "RK1"
 _CHECK_CHARS: Final = 4
 """One mistyped key in a million passes this check. It then opens nothing."""
@@ -55,6 +70,12 @@ class SiteKey:
     salt: bytes
     recovery_id: str
     value: bytes = field(repr=False)
+    public_key: bytes
+    """The recovery key's public half."""
+
+    def seal_for_recovery(self, plain: bytes, purpose: bytes) -> bytes:
+        """Encrypt a text so that only `RecoveryKey.unseal` opens it."""
+        return _SUITE.encrypt(plain, X25519PublicKey.from_public_bytes(self.public_key), info=purpose)
 
     def derive(self, purpose: bytes) -> bytes:
         """The key for one purpose, 32 bytes."""
@@ -62,7 +83,8 @@ class SiteKey:
 
     def as_secret(self, secret_id: bytes, created_us: int) -> Secret:
         """The form in which the keyring holds it."""
-        return Secret(secret_id, SECRET_NAME, created_us, self.salt + bytes.fromhex(self.recovery_id) + self.value)
+        stored = _STORED.pack(self.salt, bytes.fromhex(self.recovery_id), self.value, self.public_key)
+        return Secret(secret_id, SECRET_NAME, created_us, stored)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +121,18 @@ class RecoveryKey:
 
     def site_key(self, salt: bytes) -> SiteKey:
         """The site key for a salt of `SALT_BYTES`."""
-        return SiteKey(salt, self.id, hmac.digest(self.value, b"ringstead site key 1" + salt, "sha256"))
+        value = hmac.digest(self.value, b"ringstead site key 1" + salt, "sha256")
+        return SiteKey(salt, self.id, value, self._private_key().public_key().public_bytes_raw())
+
+    def unseal(self, sealed: bytes, purpose: bytes) -> bytes:
+        """The reverse of `SiteKey.seal_for_recovery`. Raises Undecryptable."""
+        try:
+            return _SUITE.decrypt(sealed, self._private_key(), info=purpose)
+        except (InvalidTag, ValueError):
+            raise Undecryptable("the data is damaged, or was sealed for another recovery key") from None
+
+    def _private_key(self) -> X25519PrivateKey:
+        return X25519PrivateKey.from_private_bytes(hmac.digest(self.value, b"ringstead recovery key pair 1", "sha256"))
 
     def _chars(self) -> str:
         encoded = base64.b32encode(self.value + hashlib.sha256(self.value).digest()).decode()
@@ -113,8 +146,9 @@ def site_secrets(keyring: Keyring) -> list[Secret]:
 
 
 def current_site_key(keyring: Keyring) -> SiteKey | None:
-    """The site key in force; None if the cluster has no recovery key."""
-    if not (secrets := site_secrets(keyring)):
+    """The site key in force; None if the cluster has no recovery key with a public half."""
+    secrets = site_secrets(keyring)
+    if not secrets or len(secrets[-1].value) != _STORED.size:
         return None
-    stored, id_end = secrets[-1].value, SALT_BYTES + ID_BYTES
-    return SiteKey(stored[:SALT_BYTES], stored[SALT_BYTES:id_end].hex(), stored[id_end:])
+    salt, recovery_id, value, public_key = _STORED.unpack(secrets[-1].value)
+    return SiteKey(salt, recovery_id.hex(), value, public_key)

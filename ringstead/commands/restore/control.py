@@ -30,7 +30,7 @@ from ringstead.control_data.store_records import read_records, write_record
 from ringstead.control_data.stored_database import Head, StoredDatabase
 from ringstead.errors import UsageError
 from ringstead.node.controllers.roles import ask_local, list_controllers, local_role
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys
 from ringstead.settings.config import ControllerConfig, ProxyConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
@@ -117,7 +117,7 @@ async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) 
     """See that a controller is active, with the best records that there are. Raises RingsteadError."""
     members = members_of(run.backup)
     key_file = proxy.cluster_key_file
-    stored = StoredDatabase(store, load_cluster_key(key_file))
+    stored = StoredDatabase(store, cluster_keys(key_file))
     began_s = trio.current_time()
     has_asked = False
     has_copy = False

@@ -71,6 +71,8 @@ class Entry:
     """The scheduler's records were not replicated, so a copy of them in the store is out of date."""
     silent_nodes: str = ""
     """The names of the nodes that did not answer, as text. The backup lacks their own settings."""
+    key_id: str = ""
+    """The id of the newest cluster key in it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +99,8 @@ class Ledger:
     """Since the last good backup, the newest last."""
     undeleted: str = ""
     """Why the last pruning failed."""
+    requested: int = 0
+    """A backup with at least this number is wanted now; 0 if none is."""
 
     @classmethod
     def of(cls, fields: dict[str, Any]) -> Ledger:
@@ -134,7 +138,12 @@ class Ledger:
         if self.writing is None or self.writing.name != entry.name:
             raise Superseded("a later backup has begun meanwhile, or the schedule was removed")
         entries = tuple(good if one.state == WRITING else one for one in self.entries)
-        return replace(self, entries=entries, failures=())
+        requested = self.requested if self.requested > self.number else 0
+        return replace(self, entries=entries, failures=(), requested=requested)
+
+    def with_request(self) -> Ledger:
+        """Return the ledger with the wish for a backup that has not begun yet."""
+        return replace(self, requested=self.number + 1)
 
     def failed(self, failure: Failure, name: str) -> Ledger:
         """Return the ledger with a failed attempt. `name` is that of its backup, if it had begun one."""

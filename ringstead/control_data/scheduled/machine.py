@@ -23,7 +23,7 @@ from proxy.store.encryption.sealing import Sealer
 from proxy.store.store import ObjectStore
 from ringstead.control_data import sealed_archive
 from ringstead.control_data.archive import Backup
-from ringstead.control_data.backup import collect, require_room
+from ringstead.control_data.backup import collect, require_room, saved_generations
 from ringstead.control_data.destinations import Bucket, Destination, DestinationFailed, Folder, cluster_id
 from ringstead.control_data.saved_nodes import silent_members
 from ringstead.control_data.scheduled.ledger import Entry, Schedule
@@ -33,7 +33,7 @@ from ringstead.control_data.sqlite_file import sqlite_path
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node.location import node_file
 from ringstead.one_machine.layout import DataDirectory
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys, load_key_generations
 from ringstead.settings.config import ControllerConfig, ProxyConfig
 from ringstead.settings.config_file import load
 
@@ -54,7 +54,7 @@ class Machine:
 
     @property
     def cluster_id(self) -> str:
-        return cluster_id(load_cluster_key(self.settings.cluster_key_file))
+        return cluster_id(load_key_generations(self.settings.cluster_key_file).first.key)
 
     async def collect(self, scratch: Path, spare_bytes: int = 0) -> Backup:
         """Collect a backup, with its database in that folder. Raises RingsteadError, StoreError and OSError."""
@@ -75,7 +75,7 @@ class Machine:
         if not schedule.remote:
             yield Folder(Path(schedule.target))
             return
-        sites = Sites(self.store, Sealer(load_cluster_key(self.settings.cluster_key_file), SEALING_PURPOSE))
+        sites = Sites(self.store, Sealer(cluster_keys(self.settings.cluster_key_file), SEALING_PURPOSE))
         remote, bucket, *folders = schedule.target.split("/")
         try:
             client = sites.client((await sites.registry.read()).remote(remote), bucket)
@@ -112,7 +112,8 @@ class Machine:
         path = scratch / "sealed"
         size_bytes = await trio.to_thread.run_sync(_write_checked, backup, path, site_key)
         silent_nodes = listed([one.name for one in silent_members(backup)], "and")
-        return Sealed(path, size_bytes, bool(backup.scheduler), _needs_controller(backup), silent_nodes)
+        key_id = saved_generations(backup).newest.id
+        return Sealed(path, size_bytes, bool(backup.scheduler), _needs_controller(backup), silent_nodes, key_id)
 
 
 def is_as_complete(backup: Backup, last: Entry) -> bool:
@@ -132,10 +133,8 @@ def _needs_controller(backup: Backup) -> bool:
 def _write_checked(backup: Backup, path: Path, site_key: SiteKey) -> int:
     """Write the encrypted archive, decrypt it once, and return its size."""
     with path.open("w+b") as file:
-        sealed_archive.write(backup, file, site_key)
-        header = sealed_archive.read_header(file)
-        assert header is not None
-        for _ in sealed_archive.unseal(file, header, site_key):
+        file_key = sealed_archive.write(backup, file, site_key)
+        for _ in sealed_archive.unseal(file, file_key):
             pass
     return path.stat().st_size
 

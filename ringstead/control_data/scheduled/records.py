@@ -41,6 +41,13 @@ class BackupRecords:
         now_s = self.now_s()
         await self.change_ledger(lambda ledger: replace(ledger, active_since_s=now_s, failures=(), undeleted=""))
 
+    async def request_backup(self) -> bool:
+        """Have the daemons make the next backup now. False if no schedule runs."""
+        if not (await self.ledger()).active_since_s:
+            return False
+        await self.change_ledger(Ledger.with_request)
+        return True
+
     async def remove_schedule(self) -> None:
         """End the schedule. The ledger keeps its backups, so a later schedule prunes them."""
         await self.change_ledger(lambda ledger: replace(ledger.abandoned(), active_since_s=0))

@@ -5,7 +5,8 @@ Invariant: a cluster without a schedule has no finding. It gets one line of advi
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -13,14 +14,16 @@ import trio
 from proxy.monitoring.health.verdict import Level
 from proxy.monitoring.node_metrics import GAUGE, Family
 from proxy.store.model import StoreError
+from ringstead.control_data.key_deposits import read_deposits
 from ringstead.control_data.scheduled.ledger import GOOD, Entry, Ledger, Schedule
 from ringstead.control_data.scheduled.records import BackupRecords
 from ringstead.processes.findings import Finding
+from ringstead.settings.cluster_key import load_key_generations
 from ringstead_common.control_characters import escape_unprintable
 from ringstead_common.duration_text import short_duration
 
 CONTROL_BACKUP: Final = "control-backup"
-PROBLEMS: Final = ("none", "old", "failing", "paused", "unpruned")
+PROBLEMS: Final = ("none", "old", "failing", "paused", "unpruned", "keyless")
 GRACE_S: Final = 900
 """For a machine to take over, and for the backup itself."""
 
@@ -54,12 +57,17 @@ class BackupReport:
         }
         reason = "; ".join(f"on {one.node}: {one.reason}" for one in ledger.failures) or ledger.undeleted
         kept = len(ledger.in_state(GOOD, schedule.target))
-        problems = tuple(name for name in PROBLEMS if found[name])
+        problems = tuple(name for name in PROBLEMS if found.get(name))
         return cls(schedule, last, max(0, age_s) if last else 0, kept, problems, escape_unprintable(reason))
 
     @property
     def text(self) -> str:
         """One line for `status`."""
+        if self.schedule is None and "keyless" in self.problems:
+            return (
+                "none is scheduled, and those from before the last rotation lack the cluster key; "
+                "`ringstead backup control set --to …` makes new ones"
+            )
         if self.schedule is None:
             return "none is scheduled; `ringstead backup control set --to …` protects keys, users and records"
         plan = f"every {short_duration(self.schedule.interval_s, coarse=True)} to {self.schedule.target}"
@@ -85,6 +93,10 @@ class BackupReport:
             remedy = "they are retried; `ringstead backup control run` tries now"
         elif "none" in self.problems:
             text = "there is no backup of control data yet"
+        elif "keyless" in self.problems:
+            text = (
+                "the last backup of control data lacks the present cluster key, and the data disks have no copy of it"
+            )
         elif "old" in self.problems and self.age_s:
             text = f"the last backup of control data is {short_duration(self.age_s, coarse=True)} old"
         elif "old" in self.problems:
@@ -106,12 +118,28 @@ class BackupReport:
         return [scheduled, problem, time]
 
 
-async def read_report(records: BackupRecords, timeout_s: float) -> BackupReport | None:
-    """Read the state of the scheduled backups; None while the store can't tell."""
+async def with_keys(report: BackupReport, records: BackupRecords, key_file: Path) -> BackupReport:
+    """Add the problem `keyless` if neither the last backup nor a deposit has the present key. Raises StoreError."""
+    generations = load_key_generations(key_file)
+    present = generations.present
+    if present is generations.first:
+        return report
+    later_ids = [each.id for each in generations.all if each.order >= present.order]
+    if report.last and report.last.key_id in later_ids:
+        return report
+    if any(each.sealed and present.id in each.progress for each in await read_deposits(records.store)):
+        return report
+    return replace(report, problems=(*report.problems, "keyless"))
+
+
+async def read_report(records: BackupRecords, timeout_s: float, key_file: Path | None = None) -> BackupReport | None:
+    """Read the state of the scheduled backups; None while the store can't tell. See `with_keys` for `key_file`."""
     with trio.move_on_after(timeout_s):
         try:
-            schedule = await records.schedule()
-            return BackupReport.of(schedule, await records.ledger(), records.now_s()) if schedule else BackupReport()
+            report = BackupReport()
+            if schedule := await records.schedule():
+                report = BackupReport.of(schedule, await records.ledger(), records.now_s())
+            return await with_keys(report, records, key_file) if key_file else report
         except StoreError:
             return None
     return None

@@ -34,6 +34,7 @@ class Sealed:
     has_scheduler: bool
     needs_controller: bool = False
     silent_nodes: str = ""
+    key_id: str = ""
 
 
 @dataclass
@@ -90,6 +91,7 @@ class Run:
             has_scheduler=sealed.has_scheduler,
             needs_controller=sealed.needs_controller,
             silent_nodes=sealed.silent_nodes,
+            key_id=sealed.key_id,
         )
         try:
             await self.records.change_ledger(lambda ledger: ledger.finished(entry))

@@ -27,7 +27,7 @@ from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.control_data.scheduled.ledger import Ledger, Schedule
 from ringstead.control_data.scheduled.records import BackupRecords
-from ringstead.control_data.scheduled.report import BackupReport
+from ringstead.control_data.scheduled.report import BackupReport, with_keys
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.control import control_path
 from ringstead.settings.config import DaemonsConfig
@@ -74,7 +74,7 @@ class Turns:
         watched_s = self._last.for_s(last, monotonic_s)
         silent_s = self._heartbeat.for_s((ledger.number, ledger.heartbeats), monotonic_s)
         age_s = max(watched_s, now_s - last.time_s) if last else math.inf
-        is_wanted = age_s >= schedule.interval_s or bool(ledger.failures)
+        is_wanted = age_s >= schedule.interval_s or bool(ledger.failures or ledger.requested)
         is_free = ledger.writing is None or silent_s >= SILENT_S
         is_due = bool(ledger.active_since_s) and is_wanted and is_free
         due_s = self._due.for_s((is_due, ledger.number), monotonic_s)
@@ -120,7 +120,9 @@ class BackupService:
         report = BackupReport()
         if schedule := await self._records.schedule():
             ledger, now_s = await self._records.ledger(), self._records.now_s()
-            report = BackupReport.of(schedule, ledger, now_s)
+            report = await with_keys(
+                BackupReport.of(schedule, ledger, now_s), self._records, self._config.cluster_key_file
+            )
             is_mine = self._turns.is_mine(schedule, ledger, now_s, trio.current_time(), self._rank())
             if is_mine and not self._is_running and (place := self._place(schedule)):
                 self._is_running = True

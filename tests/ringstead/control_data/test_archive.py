@@ -65,6 +65,18 @@ def test_the_key_comes_from_a_file_or_the_environment(tmp_path: Path, monkeypatc
         opened(file)
 
 
+def test_a_file_needs_both_the_private_half_and_the_site_key() -> None:
+    """So a copy of the keyring opens no backup, and the public half alone makes none that is accepted."""
+    site_key, other = KEY.site_key(b"s" * 16), RecoveryKey(b"x" * 20).site_key(b"s" * 16)
+    for partly in (replace(site_key, public_key=other.public_key), replace(site_key, value=other.value)):
+        file = io.BytesIO()
+        file_key = sealed_archive.write(BACKUP, file, partly)
+        assert b"".join(sealed_archive.unseal(file, file_key)) == archive.dumps(BACKUP)
+        header = sealed_archive.read_header(file)
+        with pytest.raises(UsageError, match="damaged"):
+            list(sealed_archive.unseal(file, header.file_key(KEY)))
+
+
 @pytest.mark.medium
 def test_a_changed_file_is_refused_before_it_is_parsed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """That holds for each byte of the header, and for cuts at and between chunks."""

@@ -205,6 +205,14 @@ def test_machines_take_turns() -> None:
     assert begins_after_s("a", replace(LEDGER, active_since_s=0)) is None
 
 
+def test_a_requested_backup_begins_at_once() -> None:
+    """One that was being written at the request does not count: it may lack what the request is for."""
+    first, second = (Entry(name, "/backups", NOW_S, "a", has_scheduler=True) for name in ("first", "second"))
+    ledger = LEDGER.begun(first, 2).with_request().finished(first)
+    assert begins_after_s("a", ledger) == 0
+    assert begins_after_s("a", ledger.begun(second, 3).finished(second)) == HOUR_S
+
+
 def test_a_time_in_the_future_neither_stops_nor_hurries_the_backups() -> None:
     """Otherwise two machines with different clocks would push all good backups out within minutes."""
     assert begins_after_s("a", LEDGER, clock_s=NOW_S - 10**8) == HOUR_S
