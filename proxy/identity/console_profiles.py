@@ -20,6 +20,7 @@ from proxy.store.cache import Cache
 from proxy.store.encryption.sealing import Sealer
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.store import ObjectStore
+from ringstead_common.cluster_keys import ClusterKeys
 
 PROFILES: Final = b"\x00console-profiles"
 CACHE_S: Final = 5.0
@@ -71,7 +72,9 @@ class ConsoleProfile:
 class ConsoleProfiles:
     """The console profiles of one cluster. Methods raise StoreError and CorruptRecord."""
 
-    def __init__(self, store: ObjectStore, cluster_key: bytes, monotonic: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, store: ObjectStore, cluster_key: bytes | ClusterKeys, monotonic: Callable[[], float] = time.monotonic
+    ) -> None:
         self._records = store.records
         self._sealer = Sealer(cluster_key, b"ringstead console profiles 1")
         self._cache: Cache[ConsoleProfile] = Cache(monotonic, CACHE_S)

@@ -22,6 +22,7 @@ reads a disk could sign).
 Invariants:
 - A password, a secret key or a token is compared in constant time and never logged; `repr` shows none.
 - Unknown user and wrong password are the same error and take the same time.
+- A token or a session ends at most `KNOWN_S` after the generation of the cluster key that signed it.
 """
 
 from __future__ import annotations
@@ -84,6 +85,7 @@ from proxy.store.cache import STALE_S, Cache, remember
 from proxy.store.data_format import has_format_3, has_format_4
 from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.model import Unavailable
+from ringstead_common.cluster_keys import ClusterKeys, Derived, as_keys
 
 if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
@@ -119,7 +121,7 @@ class Identity:
     def __init__(
         self,
         store: ObjectStore,
-        cluster_key: bytes,
+        cluster_key: bytes | ClusterKeys,
         clock: Callable[[], float] = time.time,
         *,
         monotonic: Callable[[], float] = time.monotonic,
@@ -129,13 +131,14 @@ class Identity:
         stale_s: float = STALE_S,
     ) -> None:
         self.store = store
+        self.keys = as_keys(cluster_key)
         self.users = UserStore(store)
         self.indexes = Indexes()
         self.clock = clock
         self._monotonic = monotonic
         self.random_bytes = random_bytes
         self._token_life_s = token_life_s
-        self.signer = TokenSigner(_derive(cluster_key, b"tokens"))
+        self.signer = TokenSigner(Derived(cluster_key, partial(_derive, purpose=b"tokens")))
         self.sealer: Callable[[bytes], Sealer] = lambda purpose: Sealer(cluster_key, purpose, random_bytes)
         """For other secrets that are stored under the cluster key."""
         self._secrets = Sealer(cluster_key, b"ringstead identity 1\x00secret keys", random_bytes)
@@ -148,8 +151,10 @@ class Identity:
         self._owners: Cache[str] = Cache(monotonic, known_s, stale_s)
         self._tokens: dict[bytes, tuple[float, User]] = {}
         self._keys: dict[str, tuple[float, User, str]] = {}
-        self.session_tokens = SessionTokens(_derive(cluster_key, b"sessions"), random_bytes)
-        self.repository_keys = RepositoryKeys(store.records, _derive(cluster_key, b"repositories"), monotonic, known_s)
+        self.session_tokens = SessionTokens(Derived(cluster_key, partial(_derive, purpose=b"sessions")), random_bytes)
+        self.repository_keys = RepositoryKeys(
+            store.records, _derive(self.keys().first, b"repositories"), monotonic, known_s
+        )
         self._read_directory = partial(read_directory, store)
         self._directories: Cache[Directory] = Cache(monotonic, known_s, stale_s)
         self._sessions: dict[tuple[str, bytes], tuple[float, User, str]] = {}

@@ -18,11 +18,14 @@ import hmac
 import json
 import zlib
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from ringstead_common.cluster_keys import Derived
 
 TEMPORARY_KEY_PREFIX: Final = "ASIA"
 TOKEN_BYTES_MAX: Final = 6 * 1024
@@ -85,31 +88,33 @@ class TemporaryCredentials:
 
 
 class SessionTokens:
-    """Turns sessions into credentials and back."""
+    """Turns sessions into credentials and back. A session counts until the key that sealed it has ended."""
 
-    def __init__(self, key: bytes, random_bytes: Callable[[int], bytes]) -> None:
-        self._key = key
+    def __init__(self, key: bytes | Derived[bytes], random_bytes: Callable[[int], bytes]) -> None:
+        self._keys = key if isinstance(key, Derived) else Derived(key, bytes)
         self._random_bytes = random_bytes
 
     def issue(self, session: Session) -> TemporaryCredentials:
         """New credentials. The caller checks the token against TOKEN_BYTES_MAX."""
         access_key = TEMPORARY_KEY_PREFIX + base64.b32encode(self._random_bytes(10)).decode()
         salt = self._random_bytes(16)
-        cipher, secret = self._derive(access_key, salt)
+        cipher, secret = _derive(self._keys.present(), access_key, salt)
         fields = {name: value for name, value in asdict(session).items() if value or name not in _LATER_FIELDS}
         sealed = cipher.encrypt(_NONCE, zlib.compress(json.dumps(fields).encode()), None)
         return TemporaryCredentials(access_key, secret, base64.urlsafe_b64encode(salt + sealed).rstrip(b"=").decode())
 
     def open(self, access_key: str, token: bytes) -> tuple[Session, str] | None:
         """The session and its secret key; None unless this cluster issued the token for this access key."""
-        try:
-            raw = base64.b64decode(token + b"=" * (-len(token) % 4), b"-_", validate=True)
-            cipher, secret = self._derive(access_key, raw[:16])
-            fields = json.loads(zlib.decompress(cipher.decrypt(_NONCE, raw[16:], None)))
-            return Session(Origin(**fields.pop("origin")), **fields), secret
-        except (InvalidTag, ValueError, TypeError):
-            return None
+        for key in self._keys.accepted():
+            with suppress(InvalidTag, ValueError, TypeError):
+                raw = base64.b64decode(token + b"=" * (-len(token) % 4), b"-_", validate=True)
+                cipher, secret = _derive(key, access_key, raw[:16])
+                fields = json.loads(zlib.decompress(cipher.decrypt(_NONCE, raw[16:], None)))
+                return Session(Origin(**fields.pop("origin")), **fields), secret
+        return None
 
-    def _derive(self, access_key: str, salt: bytes) -> tuple[AESGCM, str]:
-        derived = hmac.digest(self._key, salt + access_key.encode(), "sha512")
-        return AESGCM(derived[:32]), base64.b64encode(derived[32:62], b"Zz").decode()
+
+def _derive(key: bytes, access_key: str, salt: bytes) -> tuple[AESGCM, str]:
+    """Return the cipher of one token, and its secret key."""
+    derived = hmac.digest(key, salt + access_key.encode(), "sha512")
+    return AESGCM(derived[:32]), base64.b64encode(derived[32:62], b"Zz").decode()

@@ -19,6 +19,7 @@ import msgpack
 
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import STAMP_BYTES, BadCredentials
+from ringstead_common.cluster_keys import Derived
 
 _PREFIX: Final = b"AUTH_tk"
 _HEAD: Final = struct.Struct(f">BQ{STAMP_BYTES}s")
@@ -52,10 +53,10 @@ class Token:
 
 
 class TokenSigner:
-    """Turns tokens into text and back."""
+    """Turns tokens into text and back. A token counts until the key that signed it has ended."""
 
-    def __init__(self, key: bytes) -> None:
-        self._key = key
+    def __init__(self, key: bytes | Derived[bytes]) -> None:
+        self._keys = key if isinstance(key, Derived) else Derived(key, bytes)
 
     def sign(self, token: Token) -> str:
         """The text that a client sends."""
@@ -66,13 +67,14 @@ class TokenSigner:
             version = 3 if scope else 2
             rest = msgpack.packb((token.user_id, token.role, token.project, token.id, *origin, *scope))
         body = _HEAD.pack(version, token.expires_s, token.stamp) + rest
-        return (_PREFIX + base64.urlsafe_b64encode(self._signature(body) + body).rstrip(b"=")).decode()
+        signature = _signature(self._keys.present(), body)
+        return (_PREFIX + base64.urlsafe_b64encode(signature + body).rstrip(b"=")).decode()
 
     def open(self, text: bytes, now_s: float) -> Token:
         """A token that this cluster signed and that has not expired. Raises BadCredentials."""
         raw = _decoded(text)
         signature, body = raw[:_SIGNATURE_BYTES], raw[_SIGNATURE_BYTES:]
-        if len(body) > _HEAD.size and hmac.compare_digest(signature, self._signature(body)):
+        if len(body) > _HEAD.size and self._is_signed(body, signature):
             version, expires_s, stamp = _HEAD.unpack_from(body)
             if version == 1 and expires_s > now_s:
                 user_id = body[_HEAD.size :].decode()
@@ -83,8 +85,12 @@ class TokenSigner:
                 return Token(user_id, stamp, expires_s, *fields)
         raise BadCredentials("the token is not valid")
 
-    def _signature(self, body: bytes) -> bytes:
-        return hmac.digest(self._key, body, "sha256")[:_SIGNATURE_BYTES]
+    def _is_signed(self, body: bytes, signature: bytes) -> bool:
+        return any(hmac.compare_digest(signature, _signature(key, body)) for key in self._keys.accepted())
+
+
+def _signature(key: bytes, body: bytes) -> bytes:
+    return hmac.digest(key, body, "sha256")[:_SIGNATURE_BYTES]
 
 
 def _decoded(text: bytes) -> bytes:

@@ -43,6 +43,7 @@ from proxy.store.reads.object_reads import OpenObject
 from proxy.store.replicas.locking import hold_object
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, is_version, own_name, stored_name, version_id
+from ringstead_common.cluster_keys import ClusterKeys
 
 _UNKNOWN: Final = ObjectInfo(0, 0, 0, "", "", {})
 """What was deleted while the source could not say what it has."""
@@ -51,7 +52,7 @@ _UNKNOWN: Final = ObjectInfo(0, 0, 0, "", "", {})
 class ReadThrough:
     """The sources of all containers, for one proxy. The methods are described in `Source`."""
 
-    def __init__(self, store: ObjectStore, cluster_key: bytes) -> None:
+    def __init__(self, store: ObjectStore, cluster_key: bytes | ClusterKeys) -> None:
         self._store = store
         self._cluster_key = cluster_key
         self._fetcher = Fetcher(store)

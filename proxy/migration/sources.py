@@ -20,6 +20,7 @@ from proxy.store.encryption.sealing import NONCE_BYTES as NONCE_BYTES
 from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.model import SourceUnavailable
 from proxy.store.names import container_key
+from ringstead_common.cluster_keys import ClusterKeys
 
 _PURPOSE: Final = b"ringstead source 1"
 CA_BYTES_MAX: Final = 8192
@@ -61,14 +62,14 @@ class SourceBucket:
         return Signer(self.host, self.region, self.access_key, self.secret_key, self.session_token)
 
 
-def seal(source: SourceBucket, cluster_key: bytes, account: str, container: bytes, nonce: bytes) -> str:
+def seal(source: SourceBucket, cluster_key: bytes | ClusterKeys, account: str, container: bytes, nonce: bytes) -> str:
     """The record as a container's metadata holds it. `nonce` is NONCE_BYTES random bytes."""
     sealer = Sealer(cluster_key, _PURPOSE, lambda _: nonce)
     sealed = sealer.seal(json.dumps(asdict(source)).encode(), container_key(account, container))
     return base64.b64encode(sealed).decode()
 
 
-def unseal(text: str, cluster_key: bytes, account: str, container: bytes) -> SourceBucket:
+def unseal(text: str, cluster_key: bytes | ClusterKeys, account: str, container: bytes) -> SourceBucket:
     """The reverse of `seal`. Raises SourceUnavailable."""
     try:
         data = base64.b64decode(text)

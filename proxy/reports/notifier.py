@@ -19,6 +19,7 @@ from proxy.reports.senders import Endpoint, NotDelivered, sender_for
 from proxy.store.encryption.sealing import Sealer
 from proxy.store.events.targets import Target, Targets
 from proxy.store.model import StoreError
+from ringstead_common.cluster_keys import ClusterKeys
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Row
 
@@ -29,7 +30,7 @@ BATCH: Final = 100
 class Notifier:
     """The queues of all targets."""
 
-    def __init__(self, targets: Targets, cluster_key: bytes) -> None:
+    def __init__(self, targets: Targets, cluster_key: bytes | ClusterKeys) -> None:
         self.targets = targets
         self.has_targets = True
         """False if `waiting` last found none in the cluster."""

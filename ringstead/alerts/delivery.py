@@ -11,13 +11,14 @@ from proxy.store.encryption.sealing import SecretUnreadable
 from ringstead.alerts.messages import Message, one_line
 from ringstead.alerts.outcome import Outcome
 from ringstead.alerts.settings import Destination
+from ringstead_common.cluster_keys import ClusterKeys
 
 WEBHOOK_S_MAX: Final = 4 * TIMEOUT_S
 MAIL_S_MAX: Final = 1800.0
 """The timeouts for a whole exchange. A socket's timeout would not end an answer that trickles."""
 
 
-async def deliver(destination: Destination, message: Message, cluster_key: bytes) -> Outcome:
+async def deliver(destination: Destination, message: Message, cluster_key: bytes | ClusterKeys) -> Outcome:
     """Send one message. A mail can take many minutes."""
     target = destination.target
     try:

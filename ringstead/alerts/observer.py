@@ -22,6 +22,7 @@ from ringstead.alerts.storage_trend import STORAGE_FILLING, StorageTrend
 from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.health.survey import survey_cluster
 from ringstead.settings.config import ServiceConfig
+from ringstead_common.cluster_keys import ClusterKeys
 
 OBSERVE_S_MAX: Final = 120.0
 
@@ -29,7 +30,7 @@ log = structlog.get_logger("ringstead.alerts")
 
 
 class Observer:
-    def __init__(self, config: ServiceConfig, store: ObjectStore, cluster_key: bytes) -> None:
+    def __init__(self, config: ServiceConfig, store: ObjectStore, cluster_key: bytes | ClusterKeys) -> None:
         self._config = config
         self._store = store
         self._database = StoredDatabase(store, cluster_key)

@@ -26,6 +26,7 @@ from ringstead.alerts.sender import AlertSender, Known
 from ringstead.alerts.settings import AlertSettings, Destination
 from ringstead.processes.control import Answer
 from ringstead.settings.config import DaemonsConfig
+from ringstead_common.cluster_keys import ClusterKeys
 from storage_node.polling import next_poll
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ log = structlog.get_logger("ringstead.alerts")
 class AlertService:
     """One node's alerts (a `ringstead.alerts.sender.Surroundings`)."""
 
-    def __init__(self, config: DaemonsConfig, store: ObjectStore, cluster_key: bytes) -> None:
+    def __init__(self, config: DaemonsConfig, store: ObjectStore, cluster_key: bytes | ClusterKeys) -> None:
         self._config = config
         self._store = store
         self._cluster_key = cluster_key

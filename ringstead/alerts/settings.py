@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 from proxy.reports.senders import Endpoint
 from proxy.store.encryption.sealing import Sealer
 from ringstead.alerts.formats import FORMATS, HEARTBEAT, JSON, Format
+from ringstead_common.cluster_keys import ClusterKeys
 
 ROUND_S_MAX: Final = 30.0
 LATER_FIELDS: Final = ("format", "proxy", "sealed_proxy")
@@ -44,26 +45,26 @@ class AlertTarget:
     sealed_proxy: str = ""
 
     @classmethod
-    def seal(cls, name: str, endpoint: Endpoint, cluster_key: bytes) -> AlertTarget:
+    def seal(cls, name: str, endpoint: Endpoint, cluster_key: bytes | ClusterKeys) -> AlertTarget:
         """A target whose URL and secret are encrypted."""
         url = urlsplit(endpoint.url)
         sealed = Sealer(cluster_key, _PURPOSE).seal(json.dumps(endpoint).encode(), name.encode())
         return cls(name, f"{url.scheme}://{url.netloc.rpartition('@')[2]}", sealed.hex())
 
-    def endpoint(self, cluster_key: bytes) -> Endpoint:
+    def endpoint(self, cluster_key: bytes | ClusterKeys) -> Endpoint:
         """How to reach it. Raises SecretUnreadable."""
         return self._open(self.sealed, cluster_key)
 
-    def behind(self, proxy: Endpoint, cluster_key: bytes) -> AlertTarget:
+    def behind(self, proxy: Endpoint, cluster_key: bytes | ClusterKeys) -> AlertTarget:
         """Return the target with an HTTP proxy, whose login is encrypted too."""
         sealed = self.seal(self.name, proxy, cluster_key)
         return replace(self, proxy=sealed.shown, sealed_proxy=sealed.sealed)
 
-    def proxy_endpoint(self, cluster_key: bytes) -> Endpoint | None:
+    def proxy_endpoint(self, cluster_key: bytes | ClusterKeys) -> Endpoint | None:
         """Return how to reach its proxy, if it has one. Raises SecretUnreadable."""
         return self._open(self.sealed_proxy, cluster_key) if self.sealed_proxy else None
 
-    def _open(self, sealed: str, cluster_key: bytes) -> Endpoint:
+    def _open(self, sealed: str, cluster_key: bytes | ClusterKeys) -> Endpoint:
         return Endpoint(*json.loads(Sealer(cluster_key, _PURPOSE).open(bytes.fromhex(sealed), self.name.encode())))
 
     @property

@@ -38,7 +38,7 @@ from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.settings.cloud_config import is_on_node
-from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
+from ringstead.settings.cluster_key import cluster_keys, is_copy, load_wire_key
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
@@ -186,7 +186,7 @@ async def _run_app(
     from ringstead.api.core.backend import Backend
 
     proxy = load(ProxyConfig, config.proxy_file)
-    key = load_cluster_key(config.cluster_key_file)
+    key = cluster_keys(config.cluster_key_file)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
     store.reads.source = None if cluster.is_copy else ReadThrough(store, key)
     Neighbours(store, proxy.socket_dir, config.title)  # so that the proxies follow the console's changes

@@ -139,10 +139,10 @@ async def open_store(settings: ProxyConfig) -> AsyncIterator[ObjectStore]:
 async def open_identity(settings: ProxyConfig) -> AsyncIterator[Identity]:
     """Open and yield the users of a running cluster. Raises what `open_store` does."""
     from proxy.identity.identity import Identity
-    from ringstead.settings.cluster_key import load_cluster_key
+    from ringstead.settings.cluster_key import cluster_keys
 
     async with open_store(settings) as store:
-        yield Identity(store, load_cluster_key(settings.cluster_key_file))
+        yield Identity(store, cluster_keys(settings.cluster_key_file))
 
 
 def run_command(command: Callable[[], Awaitable[T]]) -> T:

@@ -58,7 +58,7 @@ from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.services.proxy_listings import listing_operations
-from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
+from ringstead.settings.cluster_key import cluster_keys, is_copy, load_wire_key
 from ringstead.settings.config import ProxyConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
@@ -100,7 +100,7 @@ def log_access(
 async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) -> None:
     """Serve HTTP until told to stop. Raises RingsteadError where it cannot begin."""
     follower = RingFollower(config, backup=True)
-    key = load_cluster_key(config.cluster_key_file)
+    key = cluster_keys(config.cluster_key_file)
     wire_key = load_wire_key(config.cluster_key_file)
     cluster = Cluster(
         follower.rings,

@@ -19,6 +19,7 @@ from proxy.store.store import ObjectStore
 from ringstead.api.port import url_settings
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ApiConfig, ProxyConfig
+from ringstead_common.cluster_keys import ClusterKeys, as_keys
 from scheduler.service.service import CloudService
 
 
@@ -34,7 +35,7 @@ class Backend:
     identity: Identity
     cloud: CloudService | None
     """None where no controller runs: there are users and buckets, and no servers."""
-    key: bytes = field(repr=False)
+    key: bytes | ClusterKeys = field(repr=False)
     """The cluster key. Derive a key for each purpose from it."""
     clock: Callable[[], float] = time.time
     request_rates: RequestRates = field(default_factory=RequestRates)
@@ -45,6 +46,11 @@ class Backend:
     def has_cloud(self) -> bool:
         """Whether the cluster has servers and volumes, even if no controller is active now."""
         return self.cloud is not None or self.has_controllers()
+
+    @cached_property
+    def keys(self) -> ClusterKeys:
+        """The generations of the cluster key."""
+        return as_keys(self.key)
 
     @property
     def logins(self) -> Logins:

@@ -94,7 +94,7 @@ def add(
     from proxy.store.events.targets import NAME
     from ringstead.alerts.settings import AlertTarget
     from ringstead.commands import access
-    from ringstead.settings.cluster_key import load_cluster_key
+    from ringstead.settings.cluster_key import cluster_keys
 
     if not NAME.fullmatch(name):
         raise UsageError("a target's name comes first, and has up to 80 letters, digits, dashes and underscores")
@@ -109,7 +109,7 @@ def add(
     chosen = "" if mail else _format_of(endpoint.url, format_name, heartbeat)
     proxy_endpoint = _proxy_of(proxy, file_text(proxy_secret_file))
     machine = access.Target(data, config).settings()
-    key = load_cluster_key(machine.cluster_key_file)
+    key = cluster_keys(machine.cluster_key_file)
     target = replace(AlertTarget.seal(name, endpoint, key), format=chosen, **mail)
     if proxy_endpoint:
         target = target.behind(proxy_endpoint, key)
@@ -353,11 +353,11 @@ async def _test(machine: ProxyConfig, settings: AlertSettings, targets: Iterable
 
     from ringstead.alerts.delivery import deliver
     from ringstead.alerts.messages import Message
-    from ringstead.settings.cluster_key import is_copy, load_cluster_key
+    from ringstead.settings.cluster_key import cluster_keys, is_copy
 
     if is_copy(machine.cluster_key_file):
         raise RingsteadError("this cluster is a copy, and sends no alerts and no heartbeat")
-    message, key = Message(settings.cluster_name, machine.node), load_cluster_key(machine.cluster_key_file)
+    message, key = Message(settings.cluster_name, machine.node), cluster_keys(machine.cluster_key_file)
     outcomes: dict[str, Outcome] = {}
 
     async def announce(destination: Destination) -> None:

@@ -179,7 +179,7 @@ def _with_notifier(
     """Run `action` in the cluster, which must have these projects."""
     from proxy.reports.notifier import Notifier
     from ringstead.commands import access
-    from ringstead.settings.cluster_key import load_cluster_key
+    from ringstead.settings.cluster_key import cluster_keys
 
     settings = access.Target(data, config).settings()
 
@@ -187,7 +187,7 @@ def _with_notifier(
         async with access.open_store(settings) as store:
             for project in projects:
                 await check_project(store, project)
-            return await action(Notifier(store.events.targets, load_cluster_key(settings.cluster_key_file)))
+            return await action(Notifier(store.events.targets, cluster_keys(settings.cluster_key_file)))
 
     return access.run_command(run)
 

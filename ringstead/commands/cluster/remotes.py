@@ -151,14 +151,14 @@ def with_sites(data: Path, config: Path | None, work: Callable[[Sites], Awaitabl
     from proxy.sites.service import Sites
     from proxy.store.encryption.sealing import Sealer
     from ringstead.commands import access
-    from ringstead.settings.cluster_key import load_cluster_key
+    from ringstead.settings.cluster_key import cluster_keys
 
     settings = access.Target(data, config).settings()
 
     async def run() -> T:
         async with access.open_store(settings) as store:
             try:
-                return await work(Sites(store, Sealer(load_cluster_key(settings.cluster_key_file), SEALING_PURPOSE)))
+                return await work(Sites(store, Sealer(cluster_keys(settings.cluster_key_file), SEALING_PURPOSE)))
             except SiteError as error:
                 raise (RingsteadError if isinstance(error, RemoteError) else UsageError)(str(error)) from error
 

@@ -206,14 +206,14 @@ def reset_second_factor(name: str, project: str | None, data: Path, config: Path
     """Remove a user's second factor. They can then sign in to the web console with the password alone."""
     from proxy.identity.console_profiles import ConsoleProfile, ConsoleProfiles
     from ringstead.commands.access import Target, open_identity, run_command
-    from ringstead.settings.cluster_key import load_cluster_key
+    from ringstead.settings.cluster_key import cluster_keys
 
     full_name = ":".join(split_name(name, project))
     settings = Target(data, config).settings()
 
     async def run() -> None:
         async with open_identity(settings) as identity, naming_namesakes(identity, full_name):
-            profiles = ConsoleProfiles(identity.store, load_cluster_key(settings.cluster_key_file))
+            profiles = ConsoleProfiles(identity.store, cluster_keys(settings.cluster_key_file))
             await profiles.change(await identity.show_user(full_name), ConsoleProfile.reset)
 
     run_command(run)

@@ -34,8 +34,9 @@ from ringstead.commands.imports.survey import BucketPlan
 from ringstead.commands.imports.workers import show
 from ringstead.commands.output import count_text
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys
 from ringstead.settings.config import ProxyConfig
+from ringstead_common.cluster_keys import ClusterKeys
 
 _CONCURRENCY: Final = 16
 _PROGRESS_NAMES: Final = 1000
@@ -44,7 +45,7 @@ _PROGRESS_NAMES: Final = 1000
 class Migrations:
     """The buckets of a cluster that read through. Methods raise RingsteadError, StoreError."""
 
-    def __init__(self, store: ObjectStore, cluster_key: bytes) -> None:
+    def __init__(self, store: ObjectStore, cluster_key: bytes | ClusterKeys) -> None:
         self._store = store
         self._key = cluster_key
         self._identity = Identity(store, cluster_key)
@@ -145,4 +146,4 @@ async def open_migrations(config: ProxyConfig) -> AsyncIterator[Migrations]:
     async with open_cluster(config) as cluster:
         if not any(replica.reachable for replica in cluster.replicas.values()):
             raise ClusterDown("no device answers; is the cluster running? (`ringstead up`)")
-        yield Migrations(ObjectStore(cluster), load_cluster_key(config.cluster_key_file))
+        yield Migrations(ObjectStore(cluster), cluster_keys(config.cluster_key_file))

@@ -68,7 +68,7 @@ from ringstead.services.daemons.drive_figures import DriveFigures
 from ringstead.services.daemons.link_figures import leave_link_figures
 from ringstead.services.daemons.node_figures import leave_figures
 from ringstead.services.daemons.state import DaemonState
-from ringstead.settings.cluster_key import is_copy, load_cluster_key, load_wire_key
+from ringstead.settings.cluster_key import cluster_keys, is_copy, load_wire_key
 from ringstead.settings.config import DaemonsConfig
 from ringstead.settings.isolation import daemon_runs
 from ringstead.settings.master_keys import MasterKeyFile
@@ -134,7 +134,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
             await serve_metrics(nursery, config)
         operations = {**control.operations(), "rings": rings}
         if daemon_runs("alerts", in_copy=cluster.is_copy):
-            alerts = AlertService(config, store, load_cluster_key(config.cluster_key_file))
+            alerts = AlertService(config, store, cluster_keys(config.cluster_key_file))
             operations["alerts"] = alerts.describe
             nursery.start_soon(alerts.run)
         if daemon_runs("control-backups", in_copy=cluster.is_copy):
@@ -226,7 +226,7 @@ def _settings_of(config: DaemonsConfig) -> DaemonSettings:
 
 def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon]:
     """Return the daemons that send buckets' events and write their inventory reports."""
-    events = Notifier(store.events.targets, load_cluster_key(config.cluster_key_file))
+    events = Notifier(store.events.targets, cluster_keys(config.cluster_key_file))
     notifier = QueueWorker(
         events,
         WorkerSettings(
@@ -260,7 +260,7 @@ def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon
 
 
 def _sites(config: DaemonsConfig, store: ObjectStore) -> Sites:
-    return Sites(store, Sealer(load_cluster_key(config.cluster_key_file), SEALING_PURPOSE))
+    return Sites(store, Sealer(cluster_keys(config.cluster_key_file), SEALING_PURPOSE))
 
 
 def _site_daemon(config: DaemonsConfig, store: ObjectStore) -> Daemon:

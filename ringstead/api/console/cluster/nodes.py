@@ -164,7 +164,7 @@ async def invite(visit: Visit) -> Done:
     dead = found.record.member(visit.exact("node")) if visit.path == "/nodes/replace" else None
     if dead and not _offers(found, dead, dead.disks, visit.path):
         raise Refused(f"{dead} is running. Add the new machine, then move this one's data away.", 409)
-    token = token_for(found.record.member(backend.proxy.node).place, backend.key)
+    token = token_for(found.record.member(backend.proxy.node).place, backend.keys().present)
     await Registry(backend.store).change(
         lambda old: old.invite(token.secret, backend.clock(), dead.number if dead else 0)
     )

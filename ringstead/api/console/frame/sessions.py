@@ -22,6 +22,7 @@ from proxy.identity.console_profiles import ConsoleProfile, ConsoleProfiles
 from proxy.identity.users import BadCredentials, User
 from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from ringstead.api.core.backend import Backend
+from ringstead_common.cluster_keys import Derived
 
 LIFE_S: Final = 12 * 3600
 IDLE_S: Final = 3600
@@ -51,10 +52,11 @@ class Sessions:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._sealer = Sealer(backend.key, b"ringstead console sessions 1")
-        self._csrf_key = hmac.digest(backend.key, b"ringstead console csrf 1", "sha256")
+        self._sealer = Sealer(backend.key, b"ringstead console sessions 1", for_clients=True)
+        self._csrf_keys = Derived(backend.key, lambda key: hmac.digest(key, b"ringstead console csrf 1", "sha256"))
         self.profiles = ConsoleProfiles(backend.store, backend.key)
-        self.cookie_name = "ringstead-" + hmac.digest(backend.key, b"ringstead console cookie", "sha256")[:4].hex()
+        mark = hmac.digest(backend.keys().first, b"ringstead console cookie", "sha256")
+        self.cookie_name = "ringstead-" + mark[:4].hex()
         """Browsers share cookies between the ports of a host, so each cluster has its own name."""
 
     def begin(self, user: User, profile: ConsoleProfile) -> Session:
@@ -90,7 +92,11 @@ class Sessions:
 
     def csrf_token(self, session: Session, project: str) -> str:
         """What pages send with every POST."""
-        return hmac.digest(self._csrf_key, f"{session.id} {project}".encode(), "sha256").hex()
+        return _csrf_token(self._csrf_keys.present(), session, project)
+
+    def accepted_csrf_tokens(self, session: Session, project: str) -> list[str]:
+        """Return the tokens that a POST may have. A page may have been loaded before the cluster key was rotated."""
+        return [_csrf_token(key, session, project) for key in self._csrf_keys.accepted()]
 
     def seal(self, value: object, purpose: str) -> str:
         """A value that the browser keeps for us, and can neither read nor change."""
@@ -102,3 +108,7 @@ class Sessions:
             return orjson.loads(self._sealer.open(base64.urlsafe_b64decode(text + "=="), purpose.encode()))
         except (ValueError, SecretUnreadable):
             return None
+
+
+def _csrf_token(key: bytes, session: Session, project: str) -> str:
+    return hmac.digest(key, f"{session.id} {project}".encode(), "sha256").hex()

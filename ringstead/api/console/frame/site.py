@@ -10,7 +10,6 @@ Invariants:
 
 from __future__ import annotations
 
-import hmac
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -243,7 +242,7 @@ def _check_origin(visit: Visit) -> None:
         own = "origin" not in headers or headers["origin"].partition("://")[2] in hosts
     if not own:
         raise Refused("This request comes from another site.", 403)
-    if not hmac.compare_digest(headers.get("x-csrf-token", "").encode(), visit.csrf_token.encode()):
+    if not visit.accepts_csrf_token(headers.get("x-csrf-token", "")):
         raise Refused("This page belongs to another session or project. Reload it.", 403)
 
 

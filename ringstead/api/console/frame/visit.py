@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, TypeVar, cast
@@ -93,6 +94,13 @@ class Visit(Inputs):
         Before signing in it is no secret, but only our own pages can send the header.
         """
         return "none" if self.session is None else self.sessions.csrf_token(self.session, self.project)
+
+    def accepts_csrf_token(self, shown: str) -> bool:
+        """Whether a page of this session and project has sent the token."""
+        if self.session is None:
+            return shown == self.csrf_token
+        tokens = self.sessions.accepted_csrf_tokens(self.session, self.project)
+        return any(hmac.compare_digest(shown.encode(), token.encode()) for token in tokens)
 
     @property
     def admin(self) -> bool:
