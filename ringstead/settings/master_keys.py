@@ -4,6 +4,9 @@ The first is derived from the cluster key, so that encryption needs no setup. La
 a file that only its owner may read, oldest first. The file is read whenever the keyring has changed, so a rotation needs no
 restart.
 
+Each later generation of the cluster key derives one master key from each of those. So neither the old cluster key with the
+file, nor the new cluster key without the file, opens the keyring after a rotation.
+
 Invariant: no command removes a key from the file.
 """
 
@@ -14,17 +17,34 @@ import hmac
 import os
 import re
 import secrets
+from collections.abc import Sequence
 from datetime import date
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from proxy.store.encryption.keyring import master_id
+from proxy.store.encryption.masters import Masters
 from proxy.store.model import KeysUnavailable
-from ringstead.settings.cluster_key import load_cluster_key, write_private
+from ringstead.settings.cluster_key import load_key_generations, write_private
 from ringstead.settings.config import DaemonsConfig, ProxyConfig
+from ringstead.settings.followed_file import FollowedFile
+from ringstead.settings.key_generations import Generations
 from ringstead_common.text import plain_utf8
+
+if TYPE_CHECKING:
+    from proxy.store.store import ObjectStore
 
 FILE_BYTES_MAX: Final = 1024**2
 _KEY: Final = re.compile(r"[0-9A-Fa-f]{64}")
+
+
+def derive_masters(generations: Generations, file_keys: Sequence[bytes] = ()) -> Masters:
+    """Return the master keys of a machine with these cluster keys, and these keys in its master key file."""
+    roots = [hmac.digest(generations.first.key, b"ringstead first master key", "sha256"), *file_keys]
+    later = [
+        [hmac.digest(generation.key, b"ringstead master key" + root, "sha256") for root in roots]
+        for generation in generations.all[1:]
+    ]
+    return Masters([roots, *later], generations.all.index(generations.present))
 
 
 class MasterKeyFile:
@@ -34,14 +54,22 @@ class MasterKeyFile:
         self.path = config.master_key_file or config.cluster_key_file.with_name("master.keys")
         self._required = config.master_key_file is not None
         self._cluster_key_file = config.cluster_key_file
-        self._first = hmac.digest(load_cluster_key(config.cluster_key_file), b"ringstead first master key", "sha256")
+        self._generations = FollowedFile(config.cluster_key_file, lambda: load_key_generations(config.cluster_key_file))
 
-    def load(self) -> list[bytes]:
-        """All of them, oldest first. Raises KeysUnavailable."""
+    def load(self) -> Masters:
+        """Return all of them, the newest last. Raises KeysUnavailable."""
         keys = self._parse(self._read())
         if self._required and not keys:  # a volume that is not mounted must not make the cluster key the master key
             raise KeysUnavailable(f"{self.path} holds no master key; copy it here, or run `ringstead key master add`")
-        return [self._first, *keys]
+        return derive_masters(self._generations(), keys)
+
+    def source_of(self, master_key: bytes) -> str:
+        """Say where one of the keys comes from. Raises KeysUnavailable."""
+        index, column = self.load().place_of(master_key)
+        if not index:
+            return str(self.path) if column else "cluster key"
+        generation = f"cluster key {self._generations().all[index].id}"
+        return f"{self.path} and {generation}" if column else generation
 
     def add(self, today: date) -> str:
         """Add a random key, durably; -> its id. Raises KeysUnavailable, OSError."""
@@ -86,3 +114,8 @@ class MasterKeyFile:
             elif digits:
                 raise KeysUnavailable(f"{self.path}, line {number}: a master key is 64 hexadecimal digits")
         return keys
+
+
+async def renew_keyring(store: ObjectStore) -> None:
+    """Give every key a secret that no earlier generation of the cluster key reveals. See `KeyService.renew`."""
+    await store.keys.renew()

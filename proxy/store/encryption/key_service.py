@@ -12,6 +12,8 @@ write. A secret that was lost in this way is found among the copies and put back
 Invariants:
 - No object is encrypted with a secret unless a majority has its copy.
 - A key that can be disabled is used only while a majority has lately confirmed that it is enabled.
+- After a rotation of the cluster key, no new object gets a secret that an earlier master key has sealed (see `masters`).
+  A write that finds such a secret in use renews it first.
 - A write that is to be encrypted fails if its key is not available. It is never stored as plaintext.
 """
 
@@ -41,6 +43,7 @@ from proxy.store.encryption.keyring import (
     seal,
     unseal,
 )
+from proxy.store.encryption.masters import Masters
 from proxy.store.encryption.recovery_key import SiteKey, current_site_key, site_secrets
 from proxy.store.encryption.secret_copies import SecretCopies
 from proxy.store.envelope import BucketEncryption, Encryption, Mode
@@ -117,7 +120,10 @@ class KeyService:
         self._random_bytes = random_bytes
         self._cache = Cache[StoredKeyring](containers.cluster.monotonic, CACHE_S)
         self._last = StoredKeyring()
+        self._masters = Masters([()])
+        """As they were when the cached keyring was last confirmed."""
         self._first_use = trio.Lock()
+        self._renewing = trio.Lock()
 
     # ------------------------------------------------------------------------------------------------ reads and writes
 
@@ -140,6 +146,9 @@ class KeyService:
             secret = stored.keyring.current_secret(name, account)
         except EncryptionRefused:
             stored = await (self._with_s3_key() if name == S3_KEY else self._cache.reload("", self._load))
+            secret = stored.keyring.current_secret(name, account)
+        while self._masters.is_exposed(secret):
+            stored = await self._renewed([name])
             secret = stored.keyring.current_secret(name, account)
         await self._copies.keep(secret, stored.master_key)  # an earlier release may have made it
         return DataKey(secret.value, secret.id, salt, encryption)
@@ -188,11 +197,17 @@ class KeyService:
         return self._last.keyring.secrets.get(secret_id) or await self._copies.find(secret_id, self._master_keys())
 
     async def _load(self, _: str) -> StoredKeyring:
+        with suppress(KeysUnavailable):  # a keyring that is open already needs no master key
+            self._read_masters()
         try:
             return await self.stored(certain=True)
         except KeysUnavailable as error:
             log.error("the keyring can't be opened", reason=str(error))
             raise
+
+    def _read_masters(self) -> Masters:
+        self._masters = Masters.of(self._master_keys())
+        return self._masters
 
     async def _with_s3_key(self) -> StoredKeyring:
         """The keyring, after the key of SSE-S3 was created by this process or another."""
@@ -237,8 +252,25 @@ class KeyService:
         master_key = self._master_keys()[-1]
         stored = await self._with_lost_secrets(await self._with_s3_key())
         secrets = [self._new_secret(name) for name in stored.keyring.keys]
-        await self._add(secrets, lambda keyring: keyring.rotated(secrets), master_key)
-        return master_id(master_key)
+        stored = await self._add(secrets, lambda keyring: keyring.rotated(secrets), master_key)
+        return master_id(stored.master_key)
+
+    async def is_renewed(self) -> bool:
+        """Whether the keyring's master key and all current secrets are of the cluster key's present generation.
+
+        Raises Unavailable.
+        """
+        stored = await self.stored(certain=True)
+        if not stored.master_key:
+            return True
+        masters = self._read_masters()
+        return not masters.is_earlier(stored.master_key) and not masters.exposed_keys(stored.keyring)
+
+    async def renew(self) -> None:
+        """Make `is_renewed` true. It can be repeated, and run twice at once. Raises EncryptionRefused, Unavailable."""
+        while not await self.is_renewed():
+            stored = await self._change(lambda keyring: keyring)
+            await self._renewed(list(stored.keyring.keys))
 
     async def site_key(self) -> SiteKey | None:
         """The site key in force; None if the cluster has no recovery key. Raises Unavailable."""
@@ -292,7 +324,36 @@ class KeyService:
         return (Keyring(), b"") if sealed is None else unseal(sealed, self._master_keys())
 
     def _new_secret(self, name: str) -> Secret:
-        return Secret(self._random_bytes(8), name, self._now_us(), self._random_bytes(32))
+        secret = Secret(self._random_bytes(8), name, self._now_us(), self._random_bytes(32))
+        return self._read_masters().marked(secret)
+
+    async def _renewed(self, names: Sequence[str]) -> StoredKeyring:
+        """Give those of the named keys a new secret whose current one is exposed, and return the keyring.
+
+        Processes that do so at once share the secret that was staged first.
+        """
+        async with self._renewing:
+            stored = await self.stored(certain=True)
+            masters = self._read_masters()
+            exposed = set(masters.exposed_keys(stored.keyring)).intersection(names)
+            if not exposed:
+                return stored
+            made = [self._new_secret(name) for name in sorted(exposed)]
+
+            def stage(keyring: Keyring) -> Keyring:
+                waiting = masters.unexposed_secrets(keyring)
+                return keyring.with_secrets([secret for secret in made if secret.key_name not in waiting])
+
+            staged = await self._change(stage)
+            secrets = [one for name, one in masters.unexposed_secrets(staged.keyring).items() if name in exposed]
+            for secret in secrets:
+                await self._copies.keep(secret, staged.master_key)
+
+            def use(keyring: Keyring) -> Keyring:
+                left = set(masters.exposed_keys(keyring))
+                return keyring.with_secrets(secrets).rotated([one for one in secrets if one.key_name in left])
+
+            return await self._change(use)
 
     async def _with_lost_secrets(self, stored: StoredKeyring) -> StoredKeyring:
         """The keyring, after the secrets that only their copies have were put back."""
@@ -317,7 +378,9 @@ class KeyService:
         def change_data(sealed: bytes | None) -> bytes:
             keyring, in_use = self._unseal(sealed)
             nonce = self._random_bytes(NONCE_BYTES)
-            return seal(change(keyring), master_key or in_use or self._master_keys()[-1], nonce)
+            changed = change(keyring)
+            masters = self._read_masters()
+            return seal(changed, masters.sealing_key(changed, master_key or in_use or masters[-1]), nonce)
 
         record = await self._records.change(KEYRING, change_data)
         self._cache.forget("")

@@ -202,8 +202,8 @@ def list_masters(data: Path, config: Path | None, as_json: bool) -> None:
     async def work(store: ObjectStore) -> list[dict[str, object]]:
         in_use = (await store.keys.stored()).master_key
         return [
-            {"id": master_id(known), "source": str(file.path) if index else "cluster key", "in_use": known == in_use}
-            for index, known in enumerate(file.load())
+            {"id": master_id(known), "source": file.source_of(known), "in_use": known == in_use}
+            for known in file.load()
         ]
 
     rows = _run(data, config, work)
