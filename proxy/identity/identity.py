@@ -152,9 +152,7 @@ class Identity:
         self._tokens: dict[bytes, tuple[float, User]] = {}
         self._keys: dict[str, tuple[float, User, str]] = {}
         self.session_tokens = SessionTokens(Derived(cluster_key, partial(_derive, purpose=b"sessions")), random_bytes)
-        self.repository_keys = RepositoryKeys(
-            store.records, _derive(self.keys().first, b"repositories"), monotonic, known_s
-        )
+        self.repository_keys = RepositoryKeys(store.records, cluster_key, monotonic, known_s)
         self._read_directory = partial(read_directory, store)
         self._directories: Cache[Directory] = Cache(monotonic, known_s, stale_s)
         self._sessions: dict[tuple[str, bytes], tuple[float, User, str]] = {}

@@ -37,6 +37,7 @@ from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from ringstead.control_data.journal import Journal
 from ringstead.errors import RingsteadError
+from ringstead_common.cluster_keys import ClusterKeys
 
 T = TypeVar("T")
 
@@ -118,7 +119,7 @@ def blocks_of(image: bytes, head: Head) -> tuple[Block, ...]:
 class StoredDatabase:
     """The copy in one cluster's store. Methods raise StoreError."""
 
-    def __init__(self, store: ObjectStore, cluster_key: bytes) -> None:
+    def __init__(self, store: ObjectStore, cluster_key: bytes | ClusterKeys) -> None:
         self._store = store
         self._sealer = Sealer(cluster_key, b"ringstead scheduler database 1")
         self._ballots = Ballots(store.cluster)

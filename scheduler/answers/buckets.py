@@ -11,6 +11,8 @@ class BucketDetails:
 
     digests   by setting, for those that are set: changes whenever the setting does
     headers   Swift's metadata, without secrets
+
+    `earlier_digests` has the same as `digests` for each of the cluster's other keys.
     """
 
     mark: str
@@ -20,6 +22,11 @@ class BucketDetails:
     region: str
     digests: dict[str, str]
     headers: dict[str, str]
+    earlier_digests: tuple[dict[str, str], ...] = ()
+
+    def has_digest(self, setting: str, digest: str | None) -> bool:
+        """Tell whether a setting is as it was when it had this digest. None stands for one that was not set."""
+        return any(each.get(setting) == digest for each in (self.digests, *self.earlier_digests))
 
 
 @dataclass(frozen=True, slots=True)

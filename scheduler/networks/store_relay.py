@@ -9,12 +9,12 @@ from sqlalchemy import Connection
 from scheduler.drivers.network_plan import RELAY_PORT as RELAY_PORT
 from scheduler.networks.guest_services import read_services
 from scheduler.records.secrets import PoolSecrets
-from storage_node.wire.store_relay import authority_pem
+from storage_node.wire.store_relay import authorities_pem
 
 
 @dataclass(frozen=True, slots=True)
 class StoreEndpoint:
-    """HTTPS at this address and port. `certificate` is the authority to trust there, in PEM."""
+    """HTTPS at this address and port. `certificate` has the authorities to trust there, in PEM."""
 
     address: str
     port: int
@@ -24,7 +24,7 @@ class StoreEndpoint:
 def store_endpoint(connection: Connection, secrets: PoolSecrets, subnet_id: str) -> StoreEndpoint | None:
     """Return where a subnet's guests reach the store; None without DHCP, since it then has no service address.
 
-    The answer stays the same while the subnet does.
+    The answer stays the same while the subnet and the accepted cluster keys do.
     """
     address = read_services(connection).addresses.get(subnet_id)
-    return StoreEndpoint(address, RELAY_PORT, authority_pem(secrets.relay_seed)) if address else None
+    return StoreEndpoint(address, RELAY_PORT, authorities_pem(secrets.keys())) if address else None

@@ -19,13 +19,18 @@ import hmac
 import json
 import os
 from collections.abc import Sequence
-from typing import Any, Final
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
 
 from sqlalchemy import Connection, delete, insert, select
 
+from ringstead_common.cluster_keys import ClusterKeys, Derived, as_keys
 from scheduler.errors import SchedulerError
 from scheduler.records.tables import POOL_SECRETS
-from storage_node.wire.store_relay import relay_seed
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 _NONCE_BYTES: Final = 12
 _HOSTS: Final = "/hosts"
@@ -42,45 +47,89 @@ class SecretUnreadable(SchedulerError):
     """The operator's: the cluster key is not the one that the pool's password was sealed with. Set it again."""
 
 
+@dataclass(frozen=True, slots=True)
+class EarlierRows:
+    """Whose secrets an earlier cluster key has sealed. A BMC belongs to a host or a machine."""
+
+    pool_ids: set[str]
+    bmc_owner_ids: set[str]
+    certificate_ids: set[str]
+
+
 def login_stamp(connection: Connection, pool_id: str) -> bytes:
     """A value that changes whenever a pool's password is sealed, and says nothing about the password."""
     sealed = connection.scalar(select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == pool_id))
     return bytes(sealed or b"")[:_NONCE_BYTES]
 
 
-class PoolSecrets:
-    def __init__(self, cluster_key: bytes) -> None:
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-        from cryptography.hazmat.primitives.hashes import SHA256
-        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+def _derive(cluster_key: bytes, purpose: bytes) -> bytes:
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-        derived = HKDF(SHA256(), 32, None, b"ringstead pool passwords").derive(cluster_key)
-        self._cipher = AESGCM(derived)
-        self._digest_key = HKDF(SHA256(), 32, None, b"ringstead keyed digests").derive(cluster_key)
-        self.relay_seed = relay_seed(cluster_key)
+    return HKDF(SHA256(), 32, None, purpose).derive(cluster_key)
+
+
+def _cipher(cluster_key: bytes) -> AESGCM:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    return AESGCM(_derive(cluster_key, b"ringstead pool passwords"))
+
+
+def _decrypt(ciphers: Sequence[AESGCM], sealed: bytes, label: bytes) -> bytes | None:
+    """Return what one of these ciphers has sealed under the label; None if none has."""
+    from cryptography.exceptions import InvalidTag
+
+    for cipher in ciphers:
+        with suppress(InvalidTag):
+            return cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], label)
+    return None
+
+
+def _digest(key: bytes, content: bytes) -> str:
+    return hmac.digest(key, content, "sha256").hex()[:40]
+
+
+class PoolSecrets:
+    """Seals and makes digests under the present cluster key, and opens under all that the cluster has had."""
+
+    def __init__(self, cluster_key: bytes | ClusterKeys) -> None:
+        self.keys = as_keys(cluster_key)
+        self._ciphers = Derived(cluster_key, _cipher)
+        self._digest_keys = Derived(cluster_key, lambda key: _derive(key, b"ringstead keyed digests"))
+
+    def _encrypt(self, clear: bytes, label: bytes) -> bytes:
+        nonce = os.urandom(_NONCE_BYTES)
+        return nonce + self._ciphers.present().encrypt(nonce, clear, label)
 
     def seal(self, connection: Connection, pool_id: str, password: str) -> None:
         """Keep the password of a pool, in place of an earlier one."""
-        nonce = os.urandom(_NONCE_BYTES)
-        sealed = nonce + self._cipher.encrypt(nonce, password.encode(), pool_id.encode())
+        sealed = self._encrypt(password.encode(), pool_id.encode())
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == pool_id))
         connection.execute(insert(POOL_SECRETS).values(pool_id=pool_id, sealed=sealed))
 
     def open(self, connection: Connection, pool_id: str) -> str:
         """The password of a pool. SecretUnreadable where there is none that this key opens."""
-        from cryptography.exceptions import InvalidTag
-
         query = select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == pool_id)
         sealed = connection.execute(query).scalar_one_or_none()
         if sealed is None:
             raise SecretUnreadable(
                 f"pool {pool_id} has no password here; run `ringstead pool set --password`, or add it again"
             )
-        try:
-            clear = self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], pool_id.encode())
-        except InvalidTag:
-            raise SecretUnreadable(f"the password of pool {pool_id} was encrypted with another cluster key") from None
+        clear = _decrypt(self._ciphers.known(), sealed, pool_id.encode())
+        if clear is None:
+            raise SecretUnreadable(f"the password of pool {pool_id} was encrypted with another cluster key")
         return clear.decode()
+
+    def sealed_earlier(self, connection: Connection) -> EarlierRows:
+        """Return the owners of the passwords and certificates that the present cluster key has not sealed."""
+        present = [self._ciphers.present()]
+        rows = connection.execute(select(POOL_SECRETS.c.pool_id, POOL_SECRETS.c.sealed))
+        names = [name for name, sealed in rows if _decrypt(present, sealed, name.encode()) is None]
+        return EarlierRows(
+            pool_ids={name for name in names if "/" not in name},
+            bmc_owner_ids={name.removesuffix(_BMC) for name in names if name.endswith(_BMC)},
+            certificate_ids={name.removesuffix(_TLS) for name in names if name.endswith(_TLS)},
+        )
 
     def seal_hosts(self, connection: Connection, pool_id: str, text: str) -> None:
         """Keep what a pool has reported about its hosts."""
@@ -120,18 +169,12 @@ class PoolSecrets:
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == certificate_id + _TLS))
 
     def seal_guest_password(self, password: str) -> str:
-        nonce = os.urandom(_NONCE_BYTES)
-        return base64.b64encode(nonce + self._cipher.encrypt(nonce, password.encode(), _GUEST)).decode()
+        return base64.b64encode(self._encrypt(password.encode(), _GUEST)).decode()
 
     def open_guest_password(self, text: str) -> str:
         """What `seal_guest_password` sealed; empty where there is nothing that this key opens."""
-        from cryptography.exceptions import InvalidTag
-
-        sealed = base64.b64decode(text)
-        try:
-            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _GUEST).decode() if text else ""
-        except InvalidTag:
-            return ""
+        clear = _decrypt(self._ciphers.known(), base64.b64decode(text), _GUEST) if text else None
+        return "" if clear is None else clear.decode()
 
     def seal_json(self, place: str, value: object) -> bytes:
         """Encrypt a value for a column of the caller's. `place` names the column and the row, and is needed to open it."""
@@ -143,26 +186,30 @@ class PoolSecrets:
 
     def seal_bytes(self, place: str, clear: bytes, parts: Sequence[str] = ()) -> bytes:
         """Seal bytes for a column. `place`, and the names of any `parts` that it refers to, are needed to open it."""
-        nonce = os.urandom(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, clear, " ".join([place, *parts]).encode())
+        return self._encrypt(clear, " ".join([place, *parts]).encode())
 
     def open_bytes(self, place: str, sealed: bytes, parts: Sequence[str] = ()) -> bytes:
         """Open what `seal_bytes` sealed. Raises SecretUnreadable."""
-        from cryptography.exceptions import InvalidTag
-
-        try:
-            return self._cipher.decrypt(
-                sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], " ".join([place, *parts]).encode()
-            )
-        except InvalidTag:
-            raise SecretUnreadable(f"the {place} is damaged, or was encrypted with another cluster key") from None
+        clear = _decrypt(self._ciphers.known(), sealed, " ".join([place, *parts]).encode())
+        if clear is None:
+            raise SecretUnreadable(f"the {place} is damaged, or was encrypted with another cluster key")
+        return clear
 
     def digest(self, text: str) -> str:
-        """160 bits in hexadecimal that only the cluster's key can derive from the text."""
+        """160 bits in hexadecimal that only the present cluster key can derive from the text."""
         return self.digest_bytes(text.encode(errors="replace"))
 
+    def known_digests(self, text: str) -> list[str]:
+        """Return what `digest` gives under each key that the cluster has had, the present one first."""
+        content = text.encode(errors="replace")
+        return [_digest(key, content) for key in self._digest_keys.known()]
+
+    def first_digest(self, text: str) -> str:
+        """Return what `digest` gave before any rotation."""
+        return _digest(self._digest_keys.of(self.keys().first), text.encode(errors="replace"))
+
     def digest_bytes(self, content: bytes) -> str:
-        return hmac.digest(self._digest_key, content, "sha256").hex()[:40]
+        return _digest(self._digest_keys.present(), content)
 
     def forget(self, connection: Connection, pool_id: str) -> None:
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id.in_((pool_id, pool_id + _HOSTS))))

@@ -59,11 +59,16 @@ class Sealer:
         self._secrets = secrets
         self._root_id = root_id
         self._ids: dict[str, str] = {}
+        self._keys_of_ids = secrets.keys()
 
     def measure(self, value: object, *, shares_texts: bool) -> tuple[Size, dict[str, str]]:
         """Return the `size` and the `texts` that sealing a value gives."""
         long_texts: dict[str, None] = {}
         size = size_of(value, long_texts if shares_texts else None)
+        if long_texts and (keys := self._secrets.keys()) != self._keys_of_ids:
+            # An id of an earlier cluster key would lead to a row that this key has sealed.
+            self._ids = {}
+            self._keys_of_ids = keys
         return size, {self._id_of(text): text for text in long_texts}
 
     def seal(self, place: str, value: object, *, shares_texts: bool) -> Sealed:

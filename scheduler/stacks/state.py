@@ -321,7 +321,7 @@ class RecordedResource:
 
 def signal_secret(secrets: PoolSecrets, resource_id: str) -> str:
     """Return the secret in a resource's signal URL. It is derived from the id, and not stored."""
-    return secrets.digest(f"signal {resource_id}")
+    return secrets.first_digest(f"signal {resource_id}")
 
 
 def reference_digest(secrets: PoolSecrets, project: str, reference: object) -> str:
@@ -329,7 +329,16 @@ def reference_digest(secrets: PoolSecrets, project: str, reference: object) -> s
 
     It includes the project, so a lookup can't find another project's resource.
     """
-    return secrets.digest(f"reference {project}/{reference}")
+    return secrets.digest(_reference_text(project, reference))
+
+
+def known_reference_digests(secrets: PoolSecrets, project: str, reference: object) -> list[str]:
+    """Return what `reference_digest` gives under each cluster key. A row keeps the digest of its last change."""
+    return secrets.known_digests(_reference_text(project, reference))
+
+
+def _reference_text(project: str, reference: object) -> str:
+    return f"reference {project}/{reference}"
 
 
 def state_place(resource_id: str) -> str:

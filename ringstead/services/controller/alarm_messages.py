@@ -17,6 +17,7 @@ from ringstead.alerts.delivery import deliver
 from ringstead.alerts.messages import Message, one_line
 from ringstead.alerts.settings import AlertSettings, Destination
 from ringstead.services.controller.alarm_webhooks import post
+from ringstead_common.cluster_keys import ClusterKeys
 from scheduler.images.allow_list import AllowList
 from scheduler.records.applications.alarms import AlarmMessageRecord
 
@@ -56,7 +57,7 @@ class AlarmSender:
     """Sends alarms' messages: to the webhooks that `webhooks` admits, and by the mail servers in `alert_settings`."""
 
     alert_settings: Callable[[], Awaitable[AlertSettings]]
-    cluster_key: bytes
+    cluster_key: bytes | ClusterKeys
     webhooks: AllowList
 
     async def send(self, project: str, url: str, message: AlarmMessageRecord) -> str:

@@ -36,6 +36,7 @@ from ringstead.processes.life import Stop, settle
 from ringstead.services.controller.watchdog import Watchdog
 from ringstead.settings.config import ApiConfig, ControllerConfig
 from ringstead.settings.config_file import load
+from ringstead_common.cluster_keys import ClusterKeys
 from ringstead_common.trio_waiting import polls
 from scheduler.drivers.table import DRIVERS
 from scheduler.records.schema import outdated_revisions
@@ -68,7 +69,7 @@ class Failover:
         config: ControllerConfig,
         database: Path,
         store: ObjectStore,
-        cluster_key: bytes,
+        cluster_key: bytes | ClusterKeys,
         watchdog: Watchdog | None = None,
     ) -> None:
         self._watchdog = watchdog if config.failover == "automatic" else None

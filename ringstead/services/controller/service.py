@@ -63,11 +63,12 @@ from ringstead.services.controller.relayed import relay_server
 from ringstead.services.controller.replica_buckets import open_for_recovery
 from ringstead.services.controller.repositories.wiring import LateRepositories, run_replication
 from ringstead.services.controller.watchdog import Watchdog
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys, load_wire_key
 from ringstead.settings.config import ApiConfig, ControllerConfig, ProxyConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
+from ringstead_common.cluster_keys import ClusterKeys
 from scheduler.claims.sql import SqlClaims
 from scheduler.drivers import network_plan, table
 from scheduler.drivers.hypervisor import Hypervisor
@@ -181,11 +182,11 @@ def _guest_services(config: ControllerConfig) -> GuestServicesRecord:
 
 async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[], None]) -> None:
     """Look after servers and volumes until told to stop. Raises RingsteadError where it cannot begin."""
-    key = load_cluster_key(config.cluster_key_file)
+    keys = cluster_keys(config.cluster_key_file)
     follower = RingFollower(config, backup=True)
     cluster = Cluster(
         follower.rings,
-        key,
+        load_wire_key(config.cluster_key_file),
         MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
@@ -200,18 +201,18 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         nursery.start_soon(partial(follower.run, connectivity=cluster.connectivity), (cluster,), sources)
         audit = AuditCollector(objects, config.socket_dir, config.title)
         await nursery.start(audit.run)
-        buckets = StoreBuckets(objects, key, partial(_proxy_config, config), audit.add)
+        buckets = StoreBuckets(objects, keys, partial(_proxy_config, config), audit.add)
         if path is None or config.failover == "off":
             if path is not None:
-                await require_newest(path, StoredDatabase(objects, key))
-            await _control(config, key, objects, buckets, None, stop, ready)
+                await require_newest(path, StoredDatabase(objects, keys))
+            await _control(config, keys, objects, buckets, None, stop, ready)
         else:
-            failover = Failover(config, path, objects, key, Watchdog())
+            failover = Failover(config, path, objects, keys, Watchdog())
             ready = cache(ready)  # said once, by the standby or the active controller
             nursery.start_soon(failover.show_figures)
             while not stop.asked and await failover.stand_by(stop, ready):
                 async with failover.leading():
-                    await _control(config, key, objects, buckets, failover, stop, ready)
+                    await _control(config, keys, objects, buckets, failover, stop, ready)
         nursery.cancel_scope.cancel()
 
 
@@ -257,7 +258,7 @@ def _api_url(config: ControllerConfig) -> str:
 
 async def _control(
     config: ControllerConfig,
-    key: bytes,
+    keys: ClusterKeys,
     objects: ObjectStore,
     buckets: StoreBuckets,
     failover: Failover | None,
@@ -269,7 +270,7 @@ async def _control(
     engine = await trio.to_thread.run_sync(_open_database, config, is_urgent)  # the lease is renewed meanwhile
     database = Database(engine, replicated=failover.replicated if failover and config.failover == "automatic" else None)
     host_list = HostList(config.hosts_file, _service_ports(config))
-    controller, cloud = _assemble(config, key, objects, buckets, database, host_list)
+    controller, cloud = _assemble(config, keys, objects, buckets, database, host_list)
     async with open_parser_pool(), trio.open_nursery() as nursery:
         if failover is not None:
             nursery.start_soon(failover.replicate)
@@ -278,16 +279,16 @@ async def _control(
             await controller.add_default_flavors()
         nursery.start_soon(controller.monitor.run, cloud.tools.jobs)
         nursery.start_soon(keep_small, cloud.tools)
-        identity = Identity(objects, key, clock=cloud.tools.now_s)
+        identity = Identity(objects, keys, clock=cloud.tools.now_s)
         cloud.present_rights = partial(present_rights, identity)
         cloud.has_rights = partial(has_rights, identity)
         cloud.stacks.api_url = lambda: f"{_api_url(config)}/orchestration"
         nursery.start_soon(cloud.stacks.run)
         cloud.databases.repositories = LateRepositories(buckets)
         nursery.start_soon(cloud.databases.run)
-        nursery.start_soon(run_replication, cloud.tools, Sites(objects, Sealer(key, SEALING_PURPOSE)))
-        sender = AlarmSender(AlertRecords(objects).settings, key, controller.self_service.alarm_webhooks)
-        nursery.start_soon(run_alarms, controller, cloud, PoolSecrets(key), sender.send)
+        nursery.start_soon(run_replication, cloud.tools, Sites(objects, Sealer(keys, SEALING_PURPOSE)))
+        sender = AlarmSender(AlertRecords(objects).settings, keys, controller.self_service.alarm_webhooks)
+        nursery.start_soon(run_alarms, controller, cloud, PoolSecrets(keys), sender.send)
         nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
         url = await nursery.start(ConsoleProxy(cloud.tools).run, config.console_address, config.console_port)
         operations = console_operations(cloud, url, config.console_url or url)
@@ -347,9 +348,14 @@ def _open_database(config: ControllerConfig, is_urgent: bool = False) -> Engine:
     return engine
 
 
+def cluster_mark(keys: ClusterKeys) -> str:
+    """Return the id that marks VMs, disks and networks as this cluster's. No rotation changes it."""
+    return hashlib.sha256(b"ringstead cluster id" + keys().first).hexdigest()[:16]
+
+
 def _assemble(
     config: ControllerConfig,
-    key: bytes,
+    keys: ClusterKeys,
     objects: ObjectStore,
     buckets: StoreBuckets,
     database: Database,
@@ -358,7 +364,7 @@ def _assemble(
     """The controller, and the service that takes requests for it. Neither runs yet."""
     cluster, engine = objects.cluster, database.engine
     images = StoreImages(objects)
-    secrets = PoolSecrets(key)
+    secrets = PoolSecrets(keys)
     claims = SqlClaims(engine, time.time)
     chooser = RingChooser(
         claims,
@@ -367,10 +373,9 @@ def _assemble(
         draw_seed=config.writer,
         settings=placement_settings(config),
     )
-    hosts = ClusterHosts(
-        Access(key, client_context(config.cluster_key_file)), host_list, partial(DatabaseNotes, database)
-    )
-    drivers = table.DriverContext(hashlib.sha256(b"ringstead cluster id" + key).hexdigest()[:16], (hosts,))
+    access = Access(load_wire_key(config.cluster_key_file), client_context(config.cluster_key_file))
+    hosts = ClusterHosts(access, host_list, partial(DatabaseNotes, database))
+    drivers = table.DriverContext(cluster_mark(keys), (hosts,))
 
     def connect(record: PoolRecord, password: str) -> Hypervisor:
         return table.connect(record, password, drivers)
@@ -393,10 +398,10 @@ def _assemble(
         metrics=StoreMetrics(objects),
         is_time_agreed=lambda: cluster.time.agreed_us() is not None,
         secrets=secrets,
-        replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(key, SEALING_PURPOSE))),
+        replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(keys, SEALING_PURPOSE))),
         has_format_4=partial(has_format_4, cluster),
         has_format_5=partial(has_format_5, cluster),
-        site=ClusterMachineServices(config, objects, key),
+        site=ClusterMachineServices(config, objects, keys().present),
     )
     settings = controller_settings(config)
     topology = config.topology_file

@@ -30,7 +30,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.stacks.engine import events
 from scheduler.stacks.hot.schema import Schema, Values
 from scheduler.stacks.redaction import without_secrets
-from scheduler.stacks.state import Tree, merge_data, reference_digest, signal_secret
+from scheduler.stacks.state import Tree, known_reference_digests, merge_data, signal_secret
 from scheduler.transactions.operations import TransactionContext
 from scheduler.transactions.size_guard import is_full
 
@@ -95,10 +95,10 @@ def by_reference(
     connection: Connection, secrets: PoolSecrets, project: str, reference: str
 ) -> StackResourceRecord | None:
     """Find the project's resource that has this reference. Its state, which may be large, is left out."""
-    digest = reference_digest(secrets, project, reference)
+    digests = known_reference_digests(secrets, project, reference)
     table = store.TABLES[StackResourceRecord]
     columns = [null().label(each.name) if each is table.c.sealed else each for each in table.c]
-    row = connection.execute(select(*columns).where(table.c.reference_digest == digest).limit(1)).first()
+    row = connection.execute(select(*columns).where(table.c.reference_digest.in_(digests)).limit(1)).first()
     return None if row is None else store.from_row(StackResourceRecord, row)
 
 

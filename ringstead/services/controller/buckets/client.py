@@ -37,6 +37,7 @@ from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp
 from proxy.swift.errors import translated
 from proxy.swift.paths import Target
+from ringstead_common.cluster_keys import ClusterKeys, as_keys
 from scheduler.errors import ErrorKind, ServiceError
 
 _KINDS: Final = {
@@ -54,13 +55,13 @@ class Apis:
     def __init__(
         self,
         store: ObjectStore,
-        key: bytes,
+        key: bytes | ClusterKeys,
         settings: S3Settings,
         endpoint: Callable[[str], str],
         audit: Callable[[AuditEntry], None],
     ) -> None:
         self.store = store
-        self.key = key
+        self.keys = as_keys(key)
         self.settings = settings
         self.endpoint = endpoint
         self.audit = audit

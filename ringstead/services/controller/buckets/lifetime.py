@@ -98,14 +98,16 @@ async def show(client: Client, request: ShowBucket) -> BucketDetails:
     count = usage.object_count or len(await _contents(client, bucket, metadata))
     headers: HeaderList = []
     add_catalog_headers(headers, metadata, b"X-Container-Meta-", owner=False)
+    digests, *earlier_digests = (settings.digests(metadata, key) for key in apis.keys().known)
     return BucketDetails(
         metadata.get(MARK, ""),
         count,
         usage.size_bytes,
         apis.endpoint(request.hostname),
         apis.settings.region,
-        settings.digests(metadata, apis.key),
+        digests,
         {name.decode(errors="replace").lower(): value.decode(errors="replace") for name, value in headers},
+        tuple(earlier_digests),
     )
 
 

@@ -16,6 +16,7 @@ from proxy.store.store import ObjectStore
 from ringstead.errors import ConfigError
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ProxyConfig
+from ringstead_common.cluster_keys import ClusterKeys
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.requests import buckets
 from scheduler.requests.base import A, Request, Resource
@@ -31,7 +32,11 @@ class StoreBuckets:
     """
 
     def __init__(
-        self, store: ObjectStore, key: bytes, proxy: Callable[[], ProxyConfig], audit: Callable[[AuditEntry], None]
+        self,
+        store: ObjectStore,
+        key: bytes | ClusterKeys,
+        proxy: Callable[[], ProxyConfig],
+        audit: Callable[[AuditEntry], None],
     ) -> None:
         self._store = store
         self._key = key

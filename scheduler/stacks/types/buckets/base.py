@@ -109,7 +109,7 @@ class BucketType(ResourceType):
         differences = {}
         for key in resource.properties:
             for setting in self.settings(key, resource.properties, name):
-                if saved is not None and saved.get(setting) != details.digests.get(setting):
+                if saved is not None and not details.has_digest(setting, saved.get(setting)):
                     differences[key] = "it was changed outside the stack"
         return Outcome(self.describe(name, resource.project, details), name, differences=differences)
 

@@ -18,9 +18,10 @@ from proxy.http.message import Request, Response
 from proxy.http.server import HttpServer
 from proxy.relay import store_relay
 from ringstead.settings.cluster_key import load_cluster_key
+from ringstead_common.cluster_keys import KeySet
 from scheduler.drivers.network_plan import RELAY_PORT, Network, StoreRelay, Subnet
 from scheduler.libvirt.network.store_relay import CONNECTIONS_MAX
-from storage_node.wire.store_relay import STORE_NAME, authority_pem, relay_seed, server_certificate
+from storage_node.wire.store_relay import STORE_NAME, authorities_pem, server_certificate
 from tests.support.cluster import TestCluster
 from tests.support.network_hosts import Machine, NetworkHosts, needs_network_hosts, overlay, port, provider
 from tests.support.waiting import until
@@ -54,7 +55,7 @@ def key_of(cluster: TestCluster) -> bytes:
 
 def get(guest: Machine, key: bytes, path: str, address: str = ADDRESS, name: str = "") -> bytes:
     """The body, after verifying the certificate; empty if the connection is closed."""
-    context = ssl.create_default_context(cadata=authority_pem(relay_seed(key)))
+    context = ssl.create_default_context(cadata=authorities_pem(KeySet.of(key)))
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     with closing(http.client.HTTPConnection(address, RELAY_PORT)) as client, suppress(ConnectionError, ssl.SSLEOFError):
         client.sock = context.wrap_socket(guest.connect("tcp", address, RELAY_PORT), server_hostname=name or address)
@@ -87,7 +88,7 @@ def test_pgbackrest_stores_and_reads(hosts: NetworkHosts, cluster: TestCluster, 
     """It verifies the certificate, and its signatures hold."""
     db, user = plug(hosts, cluster.data / "run"), cluster.credentials
     cluster.ringstead("bucket", "create", "repository")
-    (authority := tmp_path / "ca.pem").write_text(authority_pem(relay_seed(key_of(cluster))))
+    (authority := tmp_path / "ca.pem").write_text(authorities_pem(KeySet.of(key_of(cluster))))
     options = {
         "type": "s3", "path": "/repo", "s3-bucket": "repository", "s3-region": "us-east-1", "s3-uri-style": "path",
         "s3-endpoint": ADDRESS, "storage-port": RELAY_PORT, "storage-ca-file": authority,
