@@ -3,7 +3,7 @@
 Problem: the key changes while a process runs. What it sealed must stay readable, and what it signed must end one day.
 
 Idea: code holds `ClusterKeys`, which it calls for the `KeySet` of this moment, and never keeps a key itself. `Derived` keeps
-what it makes of each key, such as a cipher. Nothing names the key that made it: a reader tries the keys, the present one first.
+what it makes of each key, such as a cipher. Nothing names the key that made it: a reader tries them in turn.
 
 Invariant: `present` and `issuer` are in `accepted`, and `accepted` and `first` are in `known`.
 """

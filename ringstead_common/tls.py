@@ -3,7 +3,8 @@
 | the other end is | function | what is checked |
 | --- | --- | --- |
 | somebody else's server | `client_context`, `strict_client_context` | chain and name |
-| a node of the cluster | `node_client_context` | chain, by the cluster's CA alone, and address; TLS 1.3 |
+| a node of the cluster, either end | `mutual_context` | its certificate, but no name and no dates; TLS 1.3 |
+| a node, before there is a list | `node_client_context` | chain, by the cluster's CA alone, and address; TLS 1.3 |
 | a node, for the installer | `installer_context` | chain, by the cluster's CA alone, but no name and no dates |
 | a server whose certificate is known | `pinned_context` | that certificate, but no name |
 | a server that the caller checks itself | `unchecked_context` | nothing |
@@ -17,11 +18,31 @@ The installer of physical machines has a copy of this file, so it may import onl
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not name."""
+
+
+class ChangingContext(ssl.SSLContext):
+    """Hands each new connection to the context that `present` returns at that moment. Its own settings have no effect."""
+
+    present: Callable[[], ssl.SSLContext]
+
+    @classmethod
+    def of(cls, present: Callable[[], ssl.SSLContext]) -> ChangingContext:
+        """Return a context that follows `present`."""
+        context = cls(ssl.PROTOCOL_TLS_CLIENT)
+        context.present = present
+        return context
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        return self.present().wrap_bio(*arguments, **options)
+
+    def wrap_socket(self, *arguments: Any, **options: Any) -> ssl.SSLSocket:
+        return self.present().wrap_socket(*arguments, **options)
 
 
 def client_context(*, ca_file: str | Path | None = None, ca_pem: str | None = None) -> ssl.SSLContext:
@@ -44,6 +65,26 @@ def node_client_context(ca_file: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.load_verify_locations(ca_file)
+    return context
+
+
+def mutual_context(
+    own_file: Path, trusted_pem: str, *, is_server: bool, takes_strangers: bool = False
+) -> ssl.SSLContext:
+    """Return a context that shows the certificate in `own_file`, and trusts these and what they sign. Raises OSError.
+
+    A server that `takes_strangers` also admits clients without any certificate.
+    """
+    if is_server:
+        context = node_server_context(own_file)
+    else:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.check_hostname = False
+        context.load_cert_chain(own_file)
+    context.verify_mode = ssl.CERT_OPTIONAL if is_server and takes_strangers else ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+    context.load_verify_locations(cadata=trusted_pem)
     return context
 
 

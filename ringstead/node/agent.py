@@ -2,6 +2,7 @@
 
 Following means: put an approved ring in force if its author died first, start the next step of a change when the last one
 is done, note which disks this node has, which nodes are hosts, and which run controllers.
+It also keeps the node's keys level with the others' (keys/keeper.py).
 All agents do the same; the conditional write decides whose step counts.
 
 It is not on the data path: without it the node still serves objects. It relays requests for servers between nodes,
@@ -28,6 +29,7 @@ import structlog
 import trio
 
 from proxy.monitoring.health.bodies import BodyCounts
+from proxy.store.data_format import has_format_5
 from proxy.store.model import StoreError
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
@@ -36,6 +38,7 @@ from ring.generations import TooManyMoves
 from ringstead.drives.report import local_report
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node import drill, own_files, peers, protocol
+from ringstead.node.certificates import check_public_key
 from ringstead.node.cluster_address.keeper import AddressKeeper
 from ringstead.node.compute import host_report
 from ringstead.node.controllers.choice import WITH_HOSTS
@@ -45,6 +48,11 @@ from ringstead.node.controllers.gateway import serve_gateway
 from ringstead.node.controllers.roles import ask_local, local_role
 from ringstead.node.hosts import Endpoints
 from ringstead.node.kept_disks import KeptDisk, check_kept
+from ringstead.node.keys.calls import agent_context, exchange_of
+from ringstead.node.keys.exchange import EXCHANGE, STANDING
+from ringstead.node.keys.invitations import enrol
+from ringstead.node.keys.keeper import KeyKeeper
+from ringstead.node.keys.standing import note_left
 from ringstead.node.netboot.keeper import BootKeeper
 from ringstead.node.planning import is_due, plan_change
 from ringstead.node.record import Member, NewDisk, Place, Record, as_plain, without_classes
@@ -61,9 +69,11 @@ from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
-from ringstead.settings.cluster_key import load_cluster_key, write_private
+from ringstead.settings.cluster_key import load_wire_key, write_private
+from ringstead.settings.connection_watch import peer_certificate
 from ringstead.settings.hosts_file import write_hosts
-from ringstead.settings.wire_tls import client_context, server_context
+from ringstead.settings.node_list import followed_node_list
+from ringstead.settings.wire_tls import client_context
 from scheduler.libvirt.interface_addresses import interface_addresses
 from storage_node.cluster_time import MajorityClock
 from storage_node.polling import next_poll
@@ -81,7 +91,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
     follower = RingFollower(config, backup=True)
     cluster = Cluster(
         follower.rings,
-        load_cluster_key(key_file),
+        load_wire_key(key_file),
         MajorityClock(node.writer(AGENT)),
         addresses(config),
         follower.local_devices(),
@@ -106,9 +116,10 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
                 await registry.controllers.set_policy(WITH_HOSTS)
             node.first_record_file.unlink()
         nursery.start_soon(agent.follow)
+        nursery.start_soon(agent.keep_keys)
         nursery.start_soon(agent.address.run)
         nursery.start_soon(agent.netboot.run)
-        serve = partial(agent.serve, server_context(key_file))
+        serve = partial(agent.serve, agent_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
         operations = {
             "time": agreed_time,
@@ -138,6 +149,9 @@ class Agent:
         self.knows_controllers = trio.Event()
         self.address = AddressKeeper(node)
         self.netboot = BootKeeper(node, registry.store)
+        exchange = exchange_of(node.directory.key_file, node.member)
+        self._keys = KeyKeeper(exchange, registry.read_confirmed, registry.agreed_s)
+        self._nodes = followed_node_list(node.directory.key_file)
         self._drill_turn = trio.Lock()
         self._follower = follower
         self._proof = protocol.member_proof(node.directory.key_file)
@@ -161,6 +175,17 @@ class Agent:
             await self._has_record.wait()
             nursery.start_soon(self._repeat, self._follow_hosts)
             nursery.start_soon(self._repeat, self._follow_controllers, 2 * FOLLOW_S)
+
+    async def keep_keys(self) -> None:
+        """Keep the list of nodes and the keys in step with the record and the other nodes, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._repeat, self._follow_members)
+            nursery.start_soon(self._repeat, self._keys.keep_level)
+
+    async def _follow_members(self) -> None:
+        self._keys.end_old_keys()
+        if self._record is not None:
+            await self._keys.follow(self._record, has_format_5=has_format_5(self._registry.store.cluster))
 
     async def _follow_record(self) -> None:
         """Read the cluster's record, follow moved nodes, and advance a change of the ring that is under way."""
@@ -237,7 +262,7 @@ class Agent:
                 changed.write_member()
                 self._node = changed
         elif record.has_removed(known) and not any(disk.id in in_ring for disk in known.disks):
-            write_private(self._node.left_file, "This node was taken out of its cluster.\n")
+            note_left(self._node.directory.key_file)
 
     async def _next_step(self, record: Record) -> None:
         """Approve the next ring of the rollout if that is due, or end the rollout if no step is left."""
@@ -266,21 +291,36 @@ class Agent:
         with suppress(*protocol.BROKEN):
             async with self._connections:
                 with trio.fail_after(protocol.CONNECT_TIMEOUT_S):
-                    request = await protocol.receive(stream, protocol.REQUEST_BYTES_MAX)
-                if request.get("do") not in ("relay", "drill") or not self._is_member(request):
+                    await stream.do_handshake()
+                    peer = peer_certificate(stream)
+                    bytes_max = protocol.LISTED_BYTES_MAX if peer else protocol.REQUEST_BYTES_MAX
+                    request = await protocol.receive(stream, bytes_max)
+                is_member = self._is_member(request, peer)
+                if request.get("do") not in ("relay", "drill") or not is_member:
                     with trio.fail_after(protocol.ANSWER_TIMEOUT_S):
-                        await protocol.send(stream, await self._answer(request))
+                        await protocol.send(stream, await self._answer(request, peer, is_member=is_member))
                     return
             if request["do"] == "drill":
                 await drill.take_part(self._node, self._drill_turn, stream, request["zone"])
                 return
             await pass_to_controller(stream, self._node.directory.run_dir)  # the sending node limits these
 
-    def _is_member(self, request: Mapping[str, Any]) -> bool:
-        return isinstance(proof := request.get("proof"), bytes) and hmac.compare_digest(proof, self._proof)
+    def _is_member(self, request: Mapping[str, Any], peer: str) -> bool:
+        """Return whether a caller has proved the cluster key, and its certificate is what the list of nodes demands."""
+        proof = request.get("proof")
+        if not isinstance(proof, bytes) or not hmac.compare_digest(proof, self._proof):
+            return False
+        nodes = self._nodes()
+        return (
+            bool(peer) or nodes is None or nodes.takes_strangers
+        )  # TLS has refused any certificate that is not trusted
 
-    async def _answer(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
+    async def _answer(self, request: Mapping[str, Any], peer: str, *, is_member: bool) -> Mapping[str, Any]:
         try:
+            if request["do"] == STANDING:
+                return self._keys.exchange.answer_standing(request, self._keys.confirmed)
+            if request["do"] == EXCHANGE and is_member:
+                return self._keys.exchange.answer(request, peer)
             if request["do"] == "settings":
                 invitation = (await self._registry.read_confirmed()).invitation(request["secret"], time.time())
                 inherited = inheritable(self._node.settings, knows_common_cpu=bool(request.get("knows_common_cpu")))
@@ -291,21 +331,21 @@ class Agent:
                 return {"notes": await trio.to_thread.run_sync(preview, abandon_on_cancel=True)}
             if request["do"] == "join":
                 return await self._admit(request)
-            if request["do"] == "role" and self._is_member(request):
+            if request["do"] == "role" and is_member:
                 return await local_role(self._node.directory.run_dir)
-            if request["do"] == "controller" and self._is_member(request):
+            if request["do"] == "controller" and is_member:
                 folder, timeout_s = self._node.directory.run_dir, protocol.ANSWER_TIMEOUT_S
                 return await ask_local(folder, "controller", request["operation"], timeout_s, **request["arguments"])
-            if request["do"] == "address" and self._is_member(request):
+            if request["do"] == "address" and is_member:
                 return await self.address.state(request)
-            if request["do"] == "netboot" and self._is_member(request):
+            if request["do"] == "netboot" and is_member:
                 return await self.netboot.state(request)
-            if request["do"] == "probe-address" and self._is_member(request):
+            if request["do"] == "probe-address" and is_member:
                 return await self.address.probe(request["address"])
-            if request["do"] == own_files.REQUEST and self._is_member(request):
+            if request["do"] == own_files.REQUEST and is_member:
                 described = await trio.to_thread.run_sync(own_files.describe, self._node, abandon_on_cancel=True)
                 return {"nodes": own_files.dumps([described])}
-            if request["do"] == "report" and self._is_member(request):
+            if request["do"] == "report" and is_member:
                 silent = {one.name: one.pid for one in await silent_services(self._node.directory.run_dir)}
                 report = await trio.to_thread.run_sync(self._report, silent, request.get("cloud_without"))
                 if request.get("host") and self._node.settings.config.run_compute:
@@ -335,6 +375,12 @@ class Agent:
         if not self._registry.takes_classes():
             disks = without_classes(disks)
         record = await self._registry.read_confirmed()
+        record.invitation(request["secret"], time.time())
+        has_list = self._nodes() is not None
+        if has_list and "public_key" not in request:
+            raise RingsteadError("this machine runs an earlier release than the cluster; upgrade it")
+        if has_list:
+            check_public_key(request["public_key"])
         if kept := record.kept_member(record.invitation(request["secret"], time.time()), place):
             await self._check_return(kept, [KeptDisk(**disk) for disk in request["kept"]])
 
@@ -346,11 +392,16 @@ class Agent:
         key_file = self._node.directory.key_file
         master_file = key_file.with_name("master.keys")
         master_keys = master_file.read_bytes() if master_file.exists() else b""
-        member = (await self._registry.change(admit)).member(place.address)
+        record = await self._registry.change(admit)
+        member = record.member(place.address)
+        if self._nodes() is not None and "public_key" in request:
+            keys = await enrol(self._keys.exchange, record, member, request["public_key"])
+        else:
+            keys = {"key": load_wire_key(key_file)}
         log.info("a node has joined", node=member.name, address=place.address)
         return {
             "member": as_plain(member),
-            "key": load_cluster_key(key_file),
+            **keys,
             "master_keys": master_keys,
             "rings": [ring.dumps() for ring in self._follower.rings],
         }

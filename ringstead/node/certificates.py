@@ -3,10 +3,12 @@
 Problem: TLS must work without anybody running a CA, and after any machine is lost.
 
 Idea: the CA's private key is derived from the cluster key. Every node has that key and can read all data with it, so
-nothing is gained by hiding the CA from a node. There is nothing more to distribute or back up.
+nothing is gained by hiding the CA from a node. There is nothing more to distribute or back up, and a rotation replaces the
+CA.
 
-The certificate for other nodes does not expire: a wrong clock must not split the cluster. Its key is derived too, so tokens
-that pin it stay valid across restarts. The one for clients has a random key and a lifetime that browsers accept.
+A node has three certificates. Its identity has a random key, and other nodes accept it by their list. A second one has a
+derived key, for installers and for nodes that have no list yet. Neither expires: a wrong clock must not split the cluster.
+The one for clients has a random key and a lifetime that browsers accept.
 
 That one is dated only by a time on which a majority of the machines agree. A node starts before it knows that time, so at
 its start it keeps the dates that it has. Only the very first certificate is dated by the node's own clock. `is_due` then
@@ -20,18 +22,23 @@ from __future__ import annotations
 import hashlib
 import hmac
 import ipaddress
+import ssl
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ringstead.settings.cluster_key import load_cluster_key, write_private
+from ringstead.settings.cluster_key import load_key_generations, write_private
 from ringstead.settings.wire_tls import TlsFiles
+from ringstead_common.tls import server_context
 
 PIN_BYTES: Final = 20
 HTTPS_LIFE: Final = timedelta(days=395)
@@ -52,7 +59,7 @@ class Authority:
 
     def certificate(self) -> str:
         """The CA certificate in PEM. Those of different nodes differ in serial number and signature only."""
-        return self._sign(self._builder(self._name, self._key, _ALWAYS, authority=True))
+        return self._sign(self._builder(self._name, self._key.public_key(), _ALWAYS, authority=True))
 
     def for_node(self, address: str, further: Iterable[str] = ()) -> str:
         """Certificate and private key in PEM, for connections from other nodes to `address` and to `further` addresses."""
@@ -60,6 +67,12 @@ class Authority:
 
     def pin(self, address: str) -> bytes:
         return _pin(self._derive(f"node {address}").public_key())
+
+    def for_member(self, public_key_der: bytes, names: Iterable[str]) -> str:
+        """Return the certificate in PEM for a node's own key, as client and as server. Raises ValueError."""
+        key = check_public_key(public_key_der)
+        builder = self._builder(_name(f"Ringstead node {_pin(key).hex()[:12]}"), key, _ALWAYS, authority=False)
+        return self._sign(_with_uses(builder, names, ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH))
 
     def for_clients(self, names: Iterable[str], now: datetime) -> str:
         """Certificate and private key in PEM, for HTTPS."""
@@ -71,18 +84,11 @@ class Authority:
 
     def _issue(self, key: ec.EllipticCurvePrivateKey, names: Iterable[str], valid: tuple[datetime, datetime]) -> str:
         """Return a server certificate for these names and this key, followed by the private key, in PEM."""
-        builder = (
-            self._builder(_name("Ringstead node"), key, valid, authority=False)
-            .add_extension(x509.SubjectAlternativeName(map(_general_name, dict.fromkeys(names))), critical=False)
-            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        )
-        private = key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        )
-        return self._sign(builder) + private.decode()
+        builder = self._builder(_name("Ringstead node"), key.public_key(), valid, authority=False)
+        return self._sign(_with_uses(builder, names, ExtendedKeyUsageOID.SERVER_AUTH)) + _private_pem(key)
 
     def _builder(
-        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, valid: tuple[datetime, datetime], *, authority: bool
+        self, subject: x509.Name, key: ec.EllipticCurvePublicKey, valid: tuple[datetime, datetime], *, authority: bool
     ) -> x509.CertificateBuilder:
         """Begin a certificate that this authority issues, with the extensions that strict verification requires."""
         usage = x509.KeyUsage(
@@ -100,13 +106,13 @@ class Authority:
             x509.CertificateBuilder()
             .issuer_name(self._name)
             .subject_name(subject)
-            .public_key(key.public_key())
+            .public_key(key)
             .serial_number(x509.random_serial_number())
             .not_valid_before(valid[0])
             .not_valid_after(valid[1])
             .add_extension(x509.BasicConstraints(ca=authority, path_length=0 if authority else None), critical=True)
             .add_extension(usage, critical=True)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
 
@@ -116,12 +122,51 @@ class Authority:
 
 def issue_all(files: TlsFiles, address: str, names: Iterable[str], now: datetime, further: Iterable[str] = ()) -> None:
     """Write a node's certificates anew. Clients may use `names`, and other nodes `further`. Raises ConfigError, OSError."""
-    authority = Authority(load_cluster_key(files.key_file))
+    accepted = [Authority(each.key) for each in load_key_generations(files.key_file).accepted]
+    authority = accepted[0]  # the oldest, which all clients trust already
     files.folder.mkdir(exist_ok=True)
-    write_private(files.authority, authority.certificate())
+    write_private(files.authority, "".join(each.certificate() for each in accepted))
     files.authority.chmod(0o644)
     write_private(files.https, authority.for_clients([address, *names], now))
     write_private(files.node, authority.for_node(address, further))
+
+
+def new_key_pair() -> tuple[bytes, str]:
+    """Return a new random key for a node: the public half in DER, and the private one in PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    public = key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return public, _private_pem(key)
+
+
+def check_public_key(der: bytes) -> ec.EllipticCurvePublicKey:
+    """Return the public half of a `new_key_pair`. Raises ValueError if it is something else."""
+    with suppress(UnsupportedAlgorithm):
+        key = serialization.load_der_public_key(der)
+        if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1):
+            return key
+    raise ValueError("a node's key must be one of P-256")
+
+
+def new_identity(authority: Authority, names: Iterable[str]) -> str:
+    """Return the content of a new `TlsFiles.identity`."""
+    public, private = new_key_pair()
+    return authority.for_member(public, names) + private
+
+
+def is_identity_for(path: Path, names: Iterable[str]) -> bool:
+    """Return whether the file has a certificate for these names, and its key. Raises OSError if it can't be read."""
+    try:
+        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+        server_context(path)
+    except (FileNotFoundError, ssl.SSLError, ValueError):
+        return False
+    has = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return all(_general_name(name) in has for name in names)
+
+
+def fingerprint(certificate_pem: str) -> str:
+    """Return the hash of a certificate's public key, as operators compare it. Raises ValueError."""
+    return _pin(x509.load_pem_x509_certificate(certificate_pem.encode()).public_key()).hex()
 
 
 def issue_date(files: TlsFiles) -> datetime | None:
@@ -145,6 +190,19 @@ def pin_of(certificate_der: bytes) -> bytes:
 def _pin(key: CertificatePublicKeyTypes) -> bytes:
     encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(encoded).digest()[:PIN_BYTES]
+
+
+def _private_pem(key: ec.EllipticCurvePrivateKey) -> str:
+    encoding, layout = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    return key.private_bytes(encoding, layout, serialization.NoEncryption()).decode()
+
+
+def _with_uses(
+    builder: x509.CertificateBuilder, names: Iterable[str], *uses: x509.ObjectIdentifier
+) -> x509.CertificateBuilder:
+    alternative_names = x509.SubjectAlternativeName(map(_general_name, dict.fromkeys(names)))
+    builder = builder.add_extension(alternative_names, critical=False)
+    return builder.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
 
 
 def _name(text: str) -> x509.Name:

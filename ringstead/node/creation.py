@@ -30,11 +30,12 @@ from ring.moves import locked
 from ring.ring import Ring, loads, save
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import disks, protocol
-from ringstead.node.certificates import Authority
+from ringstead.node.certificates import Authority, new_key_pair
 from ringstead.node.compute import HostCheck, check_host
 from ringstead.node.disks import DETECTED, Classes
 from ringstead.node.hosts import compute_port
 from ringstead.node.kept_disks import holds_device, read_kept
+from ringstead.node.keys.invitations import pin_for
 from ringstead.node.launch import hand_over
 from ringstead.node.location import default_state
 from ringstead.node.planning import first_ring
@@ -46,9 +47,10 @@ from ringstead.node.tokens import SECRET_BYTES, Token
 from ringstead.one_machine import up
 from ringstead.one_machine.layout import LIBVIRT, NODE, DataDirectory, load_shape
 from ringstead.rings.in_force import load_generations
-from ringstead.settings.cluster_key import is_copy, load_cluster_key, make_cluster_key, write_private
+from ringstead.settings.cluster_key import is_copy, make_cluster_key, write_private
 from ringstead.settings.config import ApiConfig, ComputeConfig
 from ringstead.settings.config_file import load_any, read_document
+from ringstead.settings.node_list import parse_node_list
 from ringstead.settings.store_config import FULL_SPEED_REPAIR
 from ringstead_common.text import text_of
 from scheduler.drivers.cpus import COMMON
@@ -72,11 +74,17 @@ class Request:
 
 def new_token(node: Node) -> Token:
     """A token that leads to this node. It is valid once the record has an invitation for its secret."""
-    return token_for(node.member.place, load_cluster_key(node.directory.key_file))
+    return token_to(node.member, node.directory.key_file)
+
+
+def token_to(member: Member, key_file: Path) -> Token:
+    """Return a new token that leads to this member. Raises ConfigError."""
+    at = member.place
+    return Token(at.address, at.port, pin_for(key_file, member), secrets.token_bytes(SECRET_BYTES))
 
 
 def token_for(at: Place, cluster_key: bytes) -> Token:
-    """A new token that leads to the member at this place."""
+    """Return a new token that pins the derived key of the member at this place. A rotation ends that key."""
     return Token(at.address, at.port, Authority(cluster_key).pin(at.address), secrets.token_bytes(SECRET_BYTES))
 
 
@@ -93,6 +101,8 @@ def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[
     node = Node(settings, record.members[0])
     _make_folders(settings)
     make_cluster_key(node.directory.key_file)
+    node.keys.begin_list()
+    node.keys.change(lambda known: known.with_nodes(known.following(record).nodes.closed()))
     install(node.directory.ring_file, first_ring(record, part_power, secrets.randbits(63)))
     write_private(first_user_file(node), "")
     tokens = _write_first_record(node, record)
@@ -117,12 +127,17 @@ async def join(request: Request, token: Token) -> Node:
     described = [asdict(disk) for disk in disks.describe(empty, request.classes)]
     _make_folders(settings)
     asked = {"do": "join", "place": asdict(request.place), "disks": described, "kept": list(map(asdict, kept))}
-    answer = await protocol.ask_with_token(token, asked)
+    public_key, private_key = new_key_pair()
+    answer = await protocol.ask_with_token(token, {**asked, "public_key": public_key})
     node = Node(settings, Member.of(answer["member"]))
     for disk in kept:
         node.link(disk.name, Path(disk.path))
     directory = node.directory
-    write_private(directory.key_file, answer["key"].hex() + "\n")
+    if "certificate" in answer:
+        node.keys.adopt(answer["certificate"] + private_key, parse_node_list(answer["nodes"].encode()))
+        write_private(directory.key_file, answer["keys"])
+    else:
+        write_private(directory.key_file, answer["key"].hex() + "\n")
     if answer["master_keys"]:
         write_private(directory.key_file.with_name("master.keys"), text_of(answer["master_keys"]))
     for data in reversed(answer["rings"]):

@@ -1,7 +1,7 @@
 """Requests to a node's agent: one request and one answer on a TLS connection, each msgpack behind its length.
 
-A member verifies the agent by the cluster's CA. A joining machine has no CA yet, and compares the agent's public key with
-the pin in its token.
+A member and the agent verify each other by the list of nodes. A joining machine is in no list yet, and compares the agent's
+public key with the pin in its token.
 
 Invariant: nothing is sent before the agent is verified.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 import hmac
 import math
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from pathlib import Path
@@ -21,16 +21,19 @@ import msgpack
 import trio
 
 from ringstead.errors import ClusterDown, RingsteadError
-from ringstead.node.certificates import pin_of
+from ringstead.node.certificates import fingerprint
 from ringstead.node.hosts import HostReport
 from ringstead.node.record import Member
 from ringstead.node.tokens import Token
 from ringstead.processes.sockets import tcp_address
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import load_key_generations
+from ringstead.settings.connection_watch import peer_certificate
 from ringstead.settings.wire_tls import client_context
 from ringstead_common.tls import unchecked_context
 
 REQUEST_BYTES_MAX: Final = 64 * 1024
+LISTED_BYTES_MAX: Final = 8 * 1024**2
+"""The longest request of a caller with a certificate. It may have the whole list of nodes."""
 ANSWER_BYTES_MAX: Final = 64 * 1024**2
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 60.0
@@ -76,8 +79,13 @@ def refusal_text(error: str) -> str:
 
 
 def member_proof(key_file: Path) -> bytes:
-    """What a member shows to an agent."""
-    return hmac.digest(load_cluster_key(key_file), b"ringstead node agent", "sha256")
+    """What a member shows to an agent. With a closed list it only tells clusters apart, so it is never rotated."""
+    return hmac.digest(load_key_generations(key_file).first.key, b"ringstead node agent", "sha256")
+
+
+def pin_name(pin: bytes) -> str:
+    """Return the server name by which a joining machine says which key it expects."""
+    return f"{pin.hex()}.invalid"
 
 
 async def send(stream: trio.abc.Stream, message: Mapping[str, Any]) -> None:
@@ -104,14 +112,22 @@ async def receive(stream: trio.abc.Stream, bytes_max: int) -> dict[str, Any]:
 async def ask_with_token(token: Token, request: Mapping[str, Any]) -> dict[str, Any]:
     """Ask the node that issued a token. Raises RingsteadError."""
     context = unchecked_context(minimum_version=ssl.TLSVersion.TLSv1_3)  # the pin is checked instead
-    return await _ask(token.address, token.port, context, token.pin, {**request, "secret": token.secret})
+
+    def build(peer: str) -> Mapping[str, Any]:
+        if fingerprint(peer) != token.pin.hex():
+            where = tcp_address(token.address, token.port)
+            raise RingsteadError(f"{where} is not the node that issued this token; nothing was sent to it")
+        return {**request, "secret": token.secret}
+
+    _, answer = await ask_agent(token.address, token.port, context, build, pin_name(token.pin))
+    return answer
 
 
 async def ask_member(member: Member, key_file: Path, request: Mapping[str, Any]) -> dict[str, Any]:
     """Ask another node as a member. Raises RingsteadError."""
     context, at = client_context(key_file), member.place
     assert context is not None
-    return await _ask(at.address, at.port, context, None, {**request, "proof": member_proof(key_file)})
+    return await _ask(at.address, at.port, context, {**request, "proof": member_proof(key_file)})
 
 
 async def ask_reports(
@@ -130,7 +146,7 @@ async def ask_reports(
 
     async def ask(member: Member) -> None:
         with suppress(RingsteadError), trio.move_on_after(within_s):
-            said = await _ask(member.place.address, member.place.port, context, None, request)
+            said = await _ask(member.place.address, member.place.port, context, request)
             host = (
                 HostReport(**{each.name: told[each.name] for each in fields(HostReport) if each.name in told})
                 if (told := said.get("host"))
@@ -159,26 +175,30 @@ async def ask_reports(
     return reports
 
 
-async def _ask(
-    address: str, port: int, context: ssl.SSLContext, pin: bytes | None, request: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Send one request to a node's agent over TLS, and return its answer. Raises RingsteadError.
+async def _ask(address: str, port: int, context: ssl.SSLContext, request: Mapping[str, Any]) -> dict[str, Any]:
+    _, answer = await ask_agent(address, port, context, lambda _: request)
+    return answer
 
-    With a `pin`, nothing is sent unless the agent's certificate matches it.
+
+async def ask_agent(
+    address: str, port: int, context: ssl.SSLContext, build: Callable[[str], Mapping[str, Any]], name: str = ""
+) -> tuple[str, dict[str, Any]]:
+    """Send one request to a node's agent over TLS, and return its certificate and its answer. Raises RingsteadError.
+
+    `build` makes the request from that certificate, and may refuse it. `name` is the server's name, if not its address.
     """
-    where = tcp_address(address, port)
     try:
         with trio.fail_after(CONNECT_TIMEOUT_S) as scope:
             async with await trio.open_tcp_stream(address, port) as connection:
-                stream = trio.SSLStream(connection, context, server_hostname=address)
+                stream = trio.SSLStream(connection, context, server_hostname=name or address)
                 await stream.do_handshake()
-                if pin is not None and pin_of(stream.getpeercert(binary_form=True)) != pin:
-                    raise RingsteadError(f"{where} is not the node that issued this token; nothing was sent to it")
+                peer = peer_certificate(stream)
                 scope.relative_deadline = ANSWER_TIMEOUT_S
-                await send(stream, request)
+                await send(stream, build(peer))
                 answer = await receive(stream, ANSWER_BYTES_MAX)
     except BROKEN as error:
+        where = tcp_address(address, port)
         raise ClusterDown(f"{where} does not answer; is that node running, and the port open?") from error
     if "error" in answer:
         raise RingsteadError(str(answer["error"]))
-    return answer
+    return peer, answer

@@ -59,6 +59,15 @@ class Registry:
                 raise RingsteadError("a reinstalled node keeps its disks only after `ringstead upgrade finish`")
         await self.change(lambda record: record.invite(secret, time.time(), replaces, keeps=keeps))
 
+    async def void_invitations(self) -> None:
+        """Make all tokens invalid."""
+        await self.change(lambda record: replace(record, invitations=()))
+
+    def agreed_s(self) -> float | None:
+        """Return the time in seconds since 1970 if a majority of the clocks agree on it, else None."""
+        agreed_us = self._cluster.time.agreed_us()
+        return None if agreed_us is None else agreed_us / 1e6
+
     async def has_answering_disk(self, member: Member) -> bool:
         figures = await ask_statistics(self._cluster)
         return any(figures.get(disk.id) for disk in member.disks)

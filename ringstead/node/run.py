@@ -23,6 +23,8 @@ from ringstead.errors import ClusterBusy, ClusterDown, ConfigError, RingsteadErr
 from ringstead.node.certificates import RENEW_AFTER, is_due, issue_date
 from ringstead.node.controllers import assignment
 from ringstead.node.hosts import compute_address, compute_port
+from ringstead.node.keys.calls import exchange_of
+from ringstead.node.keys.keeper import catch_up
 from ringstead.node.record import Place
 from ringstead.node.settings import NodeSettings
 from ringstead.node.state import AGENT, COMPUTE, Node
@@ -36,7 +38,7 @@ from ringstead.processes.life import Stop, one_failure, run_until_stopped, settl
 from ringstead.processes.sockets import is_port_free
 from ringstead.processes.supervisor import ServiceSpec, State, Supervisor
 from ringstead.rings.in_force import load_ring
-from ringstead.settings.cluster_key import write_private
+from ringstead.settings.cluster_key import cluster_keys, write_private
 from ringstead.settings.config import RING_DISKS, split_port
 from storage_node.polling import next_poll
 
@@ -60,13 +62,28 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
         check_port(node.settings.config.listen, node.settings.config.port, "port")
         note_home(directory)
         remove_stale_sockets(directory)
-        node.write_certificates()
+        _prepare_keys(node)
         shape = node.write_services()
         servers = stack.enter_context(up.fork_servers(loads, say))  # late, so that the pages touched above are shared
         logs.set_up(up.SUPERVISOR, file=directory.logs_dir / f"{up.SUPERVISOR}.log")
         supervisor = Supervisor(_specs(node, shape), {**servers, AGENT: servers["proxy"]} if "proxy" in servers else {})
         with one_failure():
             run_until_stopped(_Running(node, shape, supervisor, notify_socket, say).run)
+
+
+def _prepare_keys(node: Node) -> None:
+    """Write the node's certificates, by what the other nodes know now. Raises RingsteadError if it has left meanwhile.
+
+    This comes before any service starts, so that none accepts a node that was shut out, or uses a key that has ended.
+    """
+    node.write_certificates()
+    before = node.keys.find()
+    with one_failure():
+        trio.run(catch_up, exchange_of(node.directory.key_file, node.member))
+    if node.left_file.exists():
+        raise ConfigError(left_text(node))
+    if node.keys.find() != before:
+        node.write_certificates()
 
 
 def renew_certificates(node: Node, agreed_us: int | None) -> bool:
@@ -190,6 +207,9 @@ class _Running:
         self._say = say
         self._ready = False
         self._cluster_address = node.cluster_address()
+        self._keys = cluster_keys(node.directory.key_file)
+        self._certified_keys = set(self._keys().accepted)
+        """The cluster keys whose authorities are in the node's certificates."""
         self._changing = trio.Lock()
 
     async def run(self, stop: Stop) -> None:
@@ -250,7 +270,7 @@ class _Running:
         first_user_file(node).unlink(missing_ok=True)
 
     async def _follow(self, stop: Stop) -> None:
-        """Adopt changes of the node's disks, assignment and cluster address. Stop the node when it has left the cluster."""
+        """Adopt changes of the node's disks, assignment, cluster address and keys. Stop the node when it has left."""
         await self._supervisor.started.wait()
         left_file = self._node.left_file
         seen: list[bytes] = []
@@ -258,6 +278,7 @@ class _Running:
         while not left_file.exists():
             await next_poll(POLL_S)
             try:
+                self._follow_keys()
                 await self._follow_cluster_address()
                 if (content := [file.read_bytes() for file in files if file.exists()]) == seen:
                     continue
@@ -281,6 +302,14 @@ class _Running:
             if service.state is not State.READY:
                 return {"error": f"the controller does not start: {service.last_words or 'see its log'}"}
         return {"runs": service is not None}
+
+    def _follow_keys(self) -> None:
+        """Issue the certificates anew when a rotation has added a CA, or ended one."""
+        accepted = set(self._keys().accepted)
+        if accepted != self._certified_keys:
+            self._node.write_certificates()
+            self._reload()
+            self._certified_keys = accepted
 
     async def _follow_cluster_address(self) -> None:
         if (address := self._node.cluster_address()) != self._cluster_address:

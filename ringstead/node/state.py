@@ -8,7 +8,9 @@ What differs:
     hosts.toml    the cluster's compute hosts, for the controller
     controllers.json  whether this node was chosen for a controller, and where the others are
     cluster-address   the address that clients share, for the certificate
-    tls/          certificates
+    node.unlisted there while the other nodes refuse this one
+    identity.pem  this node's own key
+    tls/          certificates, and the list of the nodes' certificates
     devices/NAME  symbolic links to the disks
     config/       written from node.toml at every start
 
@@ -33,6 +35,8 @@ from ringstead.node.controllers.assignment import Assignment
 from ringstead.node.controllers.choice import AUTOMATIC, AUTOMATIC_LEASE_S
 from ringstead.node.controllers.following import standby_obstacle
 from ringstead.node.hosts import compute_address
+from ringstead.node.keys.files import KeyFiles
+from ringstead.node.keys.standing import left_file
 from ringstead.node.record import Member, as_plain
 from ringstead.node.settings import NodeSettings, load_settings
 from ringstead.one_machine.layout import DataDirectory, Shape, common_settings, load_shape, write_shape
@@ -100,12 +104,16 @@ class Node:
         return TlsFiles(self.directory.key_file)
 
     @property
+    def keys(self) -> KeyFiles:
+        return KeyFiles(self.directory.key_file, self.member)
+
+    @property
     def first_record_file(self) -> Path:
         return self.directory.path / "node.first"
 
     @property
     def left_file(self) -> Path:
-        return self.directory.path / "node.left"
+        return left_file(self.directory.key_file)
 
     @property
     def hosts_file(self) -> Path:
@@ -218,7 +226,7 @@ class Node:
         return shape
 
     def write_certificates(self, now: datetime | None = None) -> None:
-        """Issue them anew, for all names by which clients may ask for this machine.
+        """Issue them anew, for all names by which clients may ask for this machine. It also gets a missing identity.
 
         `now` is the time on which the cluster agrees. Without it they keep their dates.
         """
@@ -229,6 +237,7 @@ class Node:
         usable = [name for name in names if name and name.isascii() and name not in ("0.0.0.0", "::")]
         further = [split_port(ring)[0]] if (ring := self.compute().ring_listen) else []
         dated = now or issue_date(self.tls) or datetime.now(UTC)
+        self.keys.ensure_identity(further)
         issue_all(self.tls, self.member.place.address, usable, dated, further)
 
     def attach(self, name: str, path: Path, *, replacement: bool = False) -> None:

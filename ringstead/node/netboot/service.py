@@ -42,7 +42,7 @@ from ringstead.node.netboot.stored import BootStore
 from ringstead.node.record import Record
 from ringstead.node.state import Node
 from ringstead.settings.cluster_key import load_cluster_key
-from ringstead.settings.wire_tls import server_context
+from ringstead_common.tls import node_server_context
 from storage_node.wire.transport import TlsTransport
 
 UNCONFIRMED_S_MAX: Final = 60.0
@@ -195,7 +195,7 @@ class BootService:
         oldest = (
             ssl.TLSVersion.TLSv1_2 if is_public else ssl.TLSVersion.TLSv1_3
         )  # many BMCs have nothing later than 1.2
-        context = server_context(self._node.directory.key_file, minimum_version=oldest)
+        context = node_server_context(self._node.tls.node, minimum_version=oldest)
         assert context is not None
         tls = Tls(lambda connected, received: TlsTransport(connected, context, None, received), lambda _: is_public)
         return HttpServer(self._handlers.plain if is_public else self._handlers.secure, _LIMITS, tls=tls)

@@ -33,10 +33,13 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.errors import RingsteadError
 from ringstead.health.loss import may_stop
 from ringstead.health.machines import ASK_S_MAX
 from ringstead.node.approval import Survey
-from ringstead.node.creation import token_for
+from ringstead.node.creation import token_to
+from ringstead.node.keys.invitations import check_may_invite
+from ringstead.node.keys.removal import shut_out_replaced
 from ringstead.node.planning import holders
 from ringstead.node.record import Disk, Member
 from ringstead.node.registry import Registry
@@ -164,7 +167,14 @@ async def invite(visit: Visit) -> Done:
     dead = found.record.member(visit.exact("node")) if visit.path == "/nodes/replace" else None
     if dead and not _offers(found, dead, dead.disks, visit.path):
         raise Refused(f"{dead} is running. Add the new machine, then move this one's data away.", 409)
-    token = token_for(found.record.member(backend.proxy.node).place, backend.keys().present)
+    key_file = backend.proxy.cluster_key_file
+    try:
+        check_may_invite(key_file)
+        if dead:
+            await shut_out_replaced(key_file, dead)
+    except RingsteadError as error:
+        raise Refused(sentence(str(error)), 409) from error
+    token = token_to(found.record.member(backend.proxy.node), key_file)
     await Registry(backend.store).change(
         lambda old: old.invite(token.secret, backend.clock(), dead.number if dead else 0)
     )

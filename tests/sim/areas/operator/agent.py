@@ -19,7 +19,17 @@ class RecordFollower(Agent):
         node = SimpleNamespace(hosts_file=None, directory=SimpleNamespace(key_file=None, ring_file=ring_file))
         node.settings = SimpleNamespace(config=SimpleNamespace(run_compute=False))
         node.member = SimpleNamespace(number=0)
-        unused = dict.fromkeys(("installed_version", "ControllerFollower", "AddressKeeper"), DEFAULT)
+        unused = dict.fromkeys(
+            (
+                "installed_version",
+                "ControllerFollower",
+                "AddressKeeper",
+                "exchange_of",
+                "KeyKeeper",
+                "followed_node_list",
+            ),
+            DEFAULT,
+        )
         with patch("ringstead.node.protocol.member_proof"), patch.multiple("ringstead.node.agent", **unused):
             super().__init__(node, Registry(keeper.store), keeper.follower)
 
