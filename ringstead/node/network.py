@@ -1,8 +1,8 @@
 """Running a host's network agent.
 
-It is the one process of a node that needs root, so it is no child of `node run`: it has a systemd unit of its own. It reads
-none of the node's files, and only the node's user can reach its socket. Without that unit, root starts it in the background
-together with the node. Either way it outlives `node stop`, as the guests do.
+It is the one process of a node that needs root, so it is no child of `node run`: it has a systemd unit of its own. Of the
+node's files it reads only the identity and the list of nodes, and only the node's user can reach its socket. Without that
+unit, root starts it in the background together with the node. Either way it outlives `node stop`, as the guests do.
 """
 
 from __future__ import annotations
@@ -63,4 +63,4 @@ def become_agent(group: str | None) -> NoReturn:
         group = grp.getgrgid(user.pw_gid).gr_name
     options = ("-I",) if sys.flags.isolated else ("-P",)
     arguments = (str(NETWORK_STATE), str(NETWORK_SOCKET), *([group] if group else []))
-    os.execv(sys.executable, [sys.executable, *options, "-m", "scheduler.libvirt.network", *arguments])
+    os.execv(sys.executable, [sys.executable, *options, "-m", "ringstead.node.network_main", *arguments])

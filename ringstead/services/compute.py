@@ -40,6 +40,7 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         leases_file=config.leases_file,
         boot_file=config.boot_file,
         socket_folder=config.socket_dir.absolute(),
+        key_file=config.cluster_key_file.absolute(),
     )
 
 

@@ -258,6 +258,8 @@ class NetworkHost:
         self.is_on = self.is_stopped = False
         self.socket_folder = ""
         """Where its own proxies listen."""
+        self.key_file = ""
+        """With one, its next agent is that of a node."""
         self._number = number
         self._hosts = hosts
         self._process: subprocess.Popen[bytes] | None = None
@@ -293,7 +295,8 @@ class NetworkHost:
     def start_agent(self, *, wait: bool = True) -> None:
         """Without `wait`, call `await_agent`."""
         self._ready, write_end = os.pipe()
-        program = (sys.executable, "-m", "scheduler.libvirt.network", self.folder, f"{self.folder}.sock")
+        module = "ringstead.node.network_main" if self.key_file else "scheduler.libvirt.network"
+        program = (sys.executable, "-m", module, self.folder, f"{self.folder}.sock")
         shell = ("bash", "-c", f'exec "$@" >&{write_end}', "bash")
         self._process = self.namespaces.start([*shell, *program], self.log, dict(os.environ), (write_end,))
         self.is_stopped = False
@@ -333,7 +336,7 @@ class NetworkHost:
         base = self.status().serial
         known = self._sent[1] if self._sent is not None and self._sent[0] == base else None
         change = difference(known or NetworkPlan(), plan)
-        identity = Identity(self.name, LEASE_KEY, self.socket_folder)
+        identity = Identity(self.name, LEASE_KEY, self.socket_folder, self.key_file)
         status = self.call(ApplyPlan(change, base, serial, known is None, identity))
         assert status.accepted
         self._sent = status.serial, plan

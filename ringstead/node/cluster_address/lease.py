@@ -26,10 +26,11 @@ import structlog
 import trio
 
 from ringstead.errors import RingsteadError
+from ringstead.node.lease_signatures import NodeSigner
 from ringstead.node.network_calls import network_agent
 from ringstead.node.record import Member
 from ringstead.node.state import Node
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys
 from scheduler.libvirt.calls.node_network import HoldAddress, ProbeAddress
 from scheduler.libvirt.network.leases.datagrams import Datagrams
 from scheduler.libvirt.network.leases.messages import Ask, Fitness, seal, unseal
@@ -67,7 +68,9 @@ class AddressLease:
         self.address = address
         self._node = node
         self._members = members
-        self._key = hmac.digest(load_cluster_key(node.directory.key_file), b"ringstead cluster address", "sha256")
+        first_key = cluster_keys(node.directory.key_file)().first
+        self._key = hmac.digest(first_key, b"ringstead cluster address", "sha256")
+        self._signer = NodeSigner(node.directory.key_file)
         self._leases = Leases(node.member.name, History(is_informed=True), None, time.monotonic(), SystemRandom())
         self._datagrams = Datagrams()
         self._changed = trio.Event()
@@ -86,7 +89,7 @@ class AddressLease:
     def problem(self) -> str:
         """Why this node would not take the address over; empty if it would."""
         few = f"too few nodes answer at UDP port {self._node.member.place.port}"
-        return self._obstacle or self._fault or ("" if self._leases.is_able else few)
+        return self._obstacle or self._signer.problem or self._fault or ("" if self._leases.is_able else few)
 
     async def run(self) -> None:
         """Run until cancelled. It then hands the address over. Raises OSError if the UDP port is taken."""
@@ -118,15 +121,17 @@ class AddressLease:
         """One tick of the protocol. While the lease is taken, ticks are rare."""
         leases, peers = self._leases, {each.name: (each.place.address, each.place.port) for each in self._members()}
         before, now_s = dict(leases.held), time.monotonic()
+        self._signer.refresh()
         leases.gates = {key: until_s for key, until_s in leases.gates.items() if until_s > now_s}
         for name, ask in leases.tick(Situation(frozenset(peers), 0, {self.address: 0}, self._fitness()), now_s):
-            self._datagrams.send(seal(ask, self._key), peers[name])
+            self._datagrams.send(seal(ask, self._key, self._signer), peers[name])
         next_tick_s = next_poll_s(2 * TICK_S if leases.held or leases.elsewhere else TICK_S)
         while (left_s := next_tick_s - trio.current_time()) > 0:
             for datagram, source in await self._datagrams.receive(left_s):
-                message = unseal(datagram, self._key)
+                message = unseal(datagram, self._key, self._signer)
                 if isinstance(message, Ask):
-                    self._datagrams.send(seal(leases.answer(message, time.monotonic()), self._key), source)
+                    vote = leases.answer(message, time.monotonic())
+                    self._datagrams.send(seal(vote, self._key, self._signer), source)
                 elif message is not None:
                     leases.count(message, time.monotonic())
             if leases.held != before:

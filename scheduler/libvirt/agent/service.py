@@ -92,6 +92,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     takeover.guard_disks,
     guests.watch,
     leases.watch_leases,
+    ports.send_identity,
     ports.maintain_taps,
     added_storage.maintain_added_storage,
     ring.follow_ring,

@@ -45,3 +45,5 @@ class AgentSettings:
     """New content in it counts as a new boot."""
     socket_folder: Path | None = None
     """Where the proxies of this machine listen for relayed connections."""
+    key_file: Path | None = None
+    """The path of the cluster key, for `Identity.key_file`."""

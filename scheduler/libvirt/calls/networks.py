@@ -22,6 +22,8 @@ class Identity:
     host_id: str = ""
     lease_key: bytes = field(default=b"", repr=False)
     socket_folder: str = ""
+    key_file: str = ""
+    """The path of the cluster key. A node's own key and its list of nodes lie beside it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,13 +14,14 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.libvirt.network.leases.runner import MakeSigner
 from scheduler.libvirt.network.service import serve
 from scheduler.libvirt.wire import first_error
 
 
-async def _run(state_folder: str, socket_path: str, group: str = "") -> None:
+async def _run(make_signer: MakeSigner | None, state_folder: str, socket_path: str, group: str = "") -> None:
     async with trio.open_nursery() as nursery:
-        agent = await nursery.start(serve, Path(state_folder), Path(socket_path), group)
+        agent = await nursery.start(serve, Path(state_folder), Path(socket_path), group, make_signer)
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             sys.stdout.write("ready\n")
             sys.stdout.flush()
@@ -38,10 +39,15 @@ def configure_log() -> None:
     structlog.configure(processors=processors, logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 
-if __name__ == "__main__":
+def main(make_signer: MakeSigner | None = None) -> None:
+    """Run the agent with the process's arguments."""
     configure_log()
     try:
         with first_error():
-            trio.run(partial(_run, *sys.argv[1:]))
+            trio.run(partial(_run, make_signer, *sys.argv[1:]))
     except (HypervisorError, OSError) as error:
         sys.exit(f"ringstead: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -82,6 +82,7 @@ class NetworkAgent:
     async def take(self, call: ApplyPlan) -> bool:
         """Store the call's change, if it is for the present plan. Raises OSError."""
         async with self._storing:
+            await self._note_key_file(call.identity.key_file)
             if call.base != self.head.serial:
                 return False
             if call.change is None and not call.base:
@@ -101,6 +102,14 @@ class NetworkAgent:
             self.confirmed.touch()
             self.update_leases()
             return True
+
+    async def _note_key_file(self, key_file: str) -> None:
+        """Store `Identity.key_file` from any call. A plan from release 0.4 lacks it, and may not change for long."""
+        if self.head.serial and key_file not in ("", self.head.identity.key_file):
+            head = replace(self.head, identity=replace(self.head.identity, key_file=key_file))
+            await trio.to_thread.run_sync(self._store.write, head, Change(NetworkPlan(head.cluster)))
+            self.head = head
+            self.update_leases()
 
     def update_leases(self) -> None:
         """Pass the present plan and devices to the lease protocol. Call it after either has changed."""

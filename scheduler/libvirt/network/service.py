@@ -22,7 +22,7 @@ from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.network import drill, taps
 from scheduler.libvirt.network.agent import HANDLERS, NetworkAgent
 from scheduler.libvirt.network.converge import Switch
-from scheduler.libvirt.network.leases.runner import LeaseRunner
+from scheduler.libvirt.network.leases.runner import LeaseRunner, MakeSigner
 from scheduler.libvirt.network.store import PlanStore
 
 RUNTIME_FOLDER: Final = Path("/run/ringstead-network")
@@ -32,6 +32,7 @@ async def serve(
     state_folder: Path,
     socket_path: Path,
     group: str = "",
+    make_signer: MakeSigner | None = None,
     *,
     task_status: trio.TaskStatus[NetworkAgent] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -50,7 +51,8 @@ async def serve(
         head, plan = store.read()
         async with trio.open_nursery() as nursery:
             switch = Switch(RUNTIME_FOLDER, nursery, head.identity.host_id, plan, await taps.read_taps())
-            agent = NetworkAgent(store, head, switch, LeaseRunner(switch, state_folder, RUNTIME_FOLDER), RUNTIME_FOLDER)
+            leases = LeaseRunner(switch, state_folder, RUNTIME_FOLDER, make_signer)
+            agent = NetworkAgent(store, head, switch, leases, RUNTIME_FOLDER)
             await nursery.start(agent.watch_devices)
             nursery.start_soon(agent.leases.run)
             nursery.start_soon(switch.converge)

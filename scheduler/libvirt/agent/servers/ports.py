@@ -74,10 +74,24 @@ async def ask(host: Host, call: Call[A]) -> A:
 
 
 async def apply_plan(host: Host, call: ApplyPlan, channel: Channel) -> NetworkStatus:
-    """See `ApplyPlan`. The network agent never learns the cluster key."""
+    """See `ApplyPlan`."""
+    return await ask(host, replace(call, identity=_identity(host)))
+
+
+def _identity(host: Host) -> Identity:
+    """Return the host's identity. The network agent never learns the cluster key."""
+    settings = host.settings
     lease_key = hmac.digest(host.access.key, b"network leases", hashlib.sha256)
-    identity = Identity(host.uuid, lease_key, str(host.settings.socket_folder or ""))
-    return await ask(host, replace(call, identity=identity))
+    return Identity(host.uuid, lease_key, str(settings.socket_folder or ""), str(settings.key_file or ""))
+
+
+async def send_identity(host: Host) -> None:
+    """Tell the network agent once where the node's keys are. After an upgrade, no controller may come to do that."""
+    while host.settings.network_socket is not None and host.settings.key_file is not None:
+        with suppress(HypervisorError):
+            await ask(host, ApplyPlan(base=-1, identity=_identity(host)))
+            return
+        await trio.sleep(POLL_EVERY_S)
 
 
 async def pass_on(host: Host, call: Call[A], channel: Channel) -> A:

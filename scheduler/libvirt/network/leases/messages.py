@@ -1,6 +1,9 @@
 """The two datagrams that hosts exchange, and their signatures. Pure.
 
 No message has a time in it. Hosts of neighbouring versions exchange them, so a new field needs a default.
+
+A datagram is a magic, an HMAC of the rest, and a compressed message. A node with a list of nodes appends its own signature,
+the signature's length and a mark. Release 0.4 ignores what follows the compressed message.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final
+from typing import Final, Protocol
 
 from cattrs.errors import BaseValidationError
 
@@ -19,6 +22,25 @@ from scheduler.libvirt.wire import pack, unpack
 
 _MAGIC: Final = b"RSL1"
 _HEAD_BYTES: Final = len(_MAGIC) + hashlib.sha256().digest_size
+_SIGNED_MARK: Final = b"\xff\xff"
+"""No compressed message ends so: its last two bytes are a sum modulo 65,521."""
+_SIGNED_PURPOSE: Final = b"ringstead lease datagram\x00"
+
+
+class Signer(Protocol):
+    """Signs datagrams with a host's own key, and knows whose signatures count. No method raises."""
+
+    problem: str
+    """Why it cannot work; empty if it can."""
+
+    def refresh(self) -> None:
+        """Take in changes of the own key and of the trusted ones."""
+
+    def sign(self, data: bytes) -> bytes:
+        """Return a signature of less than 256 bytes; empty if the host signs nothing."""
+
+    def admits(self, data: bytes, signature: bytes) -> bool:
+        """Tell whether data with this signature count. It is empty if they have none."""
 
 
 class Fitness(IntEnum):
@@ -82,18 +104,24 @@ def digest(data: bytes) -> int:
     return int.from_bytes(hashlib.blake2b(data, digest_size=7).digest())
 
 
-def seal(message: Ask | Vote, key: bytes) -> bytes:
+def seal(message: Ask | Vote, key: bytes, signer: Signer | None = None) -> bytes:
+    """Return the datagram for a message."""
     body = zlib.compress((b"A" if isinstance(message, Ask) else b"V") + pack(message), 1)
+    if signer is not None and (signature := signer.sign(_signed_data(body, key))):
+        body += signature + bytes([len(signature)]) + _SIGNED_MARK
     return _head(body, key) + body
 
 
-def unseal(datagram: bytes, key: bytes) -> Ask | Vote | None:
+def unseal(datagram: bytes, key: bytes, signer: Signer | None = None) -> Ask | Vote | None:
     """Return the message in a datagram, or None unless a host with this key made it and this version understands it.
 
-    Nothing unsigned is parsed.
+    The cheap HMAC is checked first, and then the host's signature. Nothing is parsed before both.
     """
     body = datagram[_HEAD_BYTES:]
     if not key or not hmac.compare_digest(datagram[:_HEAD_BYTES], _head(body, key)):
+        return None
+    body, signature = _split_signature(body)
+    if signer is not None and not signer.admits(_signed_data(body, key), signature):
         return None
     try:
         plain = zlib.decompress(body)
@@ -101,6 +129,20 @@ def unseal(datagram: bytes, key: bytes) -> Ask | Vote | None:
     except (zlib.error, KeyError, ValueError, BaseValidationError):
         return None
     return message
+
+
+def _split_signature(body: bytes) -> tuple[bytes, bytes]:
+    """Return the compressed message and the host's signature, which is empty if there is none."""
+    end = len(body) - len(_SIGNED_MARK) - 1
+    if end < 0 or not body.endswith(_SIGNED_MARK):
+        return body, b""
+    start = max(end - body[end], 0)
+    return body[:start], body[start:end]
+
+
+def _signed_data(body: bytes, key: bytes) -> bytes:
+    """Return what a host signs. With the key in it, a message about routers is none about the cluster's address."""
+    return _SIGNED_PURPOSE + key + body
 
 
 def _head(body: bytes, key: bytes) -> bytes:

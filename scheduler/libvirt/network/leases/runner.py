@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import structlog
 import trio
@@ -27,7 +27,7 @@ from scheduler.libvirt.network.converge import Switch
 from scheduler.libvirt.network.leases.datagrams import Datagrams
 from scheduler.libvirt.network.leases.failing import Failures, unsupported
 from scheduler.libvirt.network.leases.gates import Gates
-from scheduler.libvirt.network.leases.messages import Ask, Fitness, Vote, digest, seal, unseal
+from scheduler.libvirt.network.leases.messages import Ask, Fitness, Signer, Vote, digest, seal, unseal
 from scheduler.libvirt.network.leases.protocol import LEASE_S, TICK_S, Leases, Memory, Situation
 from scheduler.libvirt.network.leases.voters import History
 from scheduler.libvirt.network.namespaces import ENVIRONMENT
@@ -39,6 +39,9 @@ LEAVE_S_MAX: Final = 3.0
 COMPLAIN_AFTER_S: Final = 15.0
 """A host that has just booted or joined needs some seconds to get its majority."""
 
+MakeSigner: TypeAlias = Callable[[Path], Signer]
+"""Takes `Identity.key_file`."""
+
 log = structlog.get_logger("scheduler.network")
 
 
@@ -48,12 +51,16 @@ class LeaseRunner:
     Call `configure` and `tick` at the start and after each change of the plan.
     """
 
-    def __init__(self, switch: Switch, state_folder: Path, runtime_folder: Path) -> None:
+    def __init__(
+        self, switch: Switch, state_folder: Path, runtime_folder: Path, make_signer: MakeSigner | None = None
+    ) -> None:
         self._switch = switch
         self._history_file = state_folder / "voters.json"
         self._memory_file = runtime_folder / "leases"
         self._gates = Gates(switch)
         self._datagrams = Datagrams()
+        self._make_signer = make_signer
+        self._signer: Signer | None = None
         self._failures = Failures()
         self._leases: Leases | None = None
         self._stored: tuple[History | None, Memory | None] = (None, None)
@@ -78,6 +85,8 @@ class LeaseRunner:
     def problems(self) -> Mapping[str, str]:
         """See `NetworkStatus.problems`."""
         problem = self._problem
+        if not problem and self._signer is not None and self._signer.problem:
+            problem = f"it cannot sign or check the leases of routers: {self._signer.problem}"
         if not problem and self._versions and time.monotonic() > self._able_s + COMPLAIN_AFTER_S:
             problem = (
                 "it can take over no router or load balancer, since too few hosts answer at UDP port"
@@ -96,6 +105,9 @@ class LeaseRunner:
         has_haproxy = not plan.balancers or bool(shutil.which("haproxy", path=ENVIRONMENT["PATH"]))
         self._unsupported = unsupported(plan, devices, makes_vlans=makes_vlans, has_haproxy=has_haproxy)
         self._things = things
+        if head.identity != self._head.identity:
+            key_file = head.identity.key_file
+            self._signer = self._make_signer(Path(key_file)) if self._make_signer and key_file else None
         self._head = head
         self._is_confirmed = is_confirmed
 
@@ -106,6 +118,8 @@ class LeaseRunner:
             if not switch.host_id:
                 return
             self._leases = self._restore()
+        if self._signer is not None:
+            self._signer.refresh()
         addresses = {host.id: (host.address, cluster.lease_port) for host in cluster.hosts if not host.fenced}
         self._problem = ""
         try:
@@ -170,7 +184,7 @@ class LeaseRunner:
         else:
             self._stored = history, memory
             for message, address in messages:
-                self._datagrams.send(seal(message, self._head.identity.lease_key), address)
+                self._datagrams.send(seal(message, self._head.identity.lease_key, self._signer), address)
         for key in memory.held.keys() ^ self._gates.leases.keys():
             log.info("this host has got a lease" if key in memory.held else "a lease has ended here", id=key)
         self._gates.leases = memory.held
@@ -194,7 +208,7 @@ class LeaseRunner:
             return
         votes = []
         for datagram, source in datagrams:
-            message = unseal(datagram, self._head.identity.lease_key)
+            message = unseal(datagram, self._head.identity.lease_key, self._signer)
             if isinstance(message, Ask):
                 votes.append((self._leases.answer(message, time.monotonic()), source))
             elif message is not None:

@@ -11,6 +11,9 @@ from dataclasses import replace
 import pytest
 
 from scheduler.drivers.network_plan import Interface, Peer, Router
+from scheduler.libvirt.calls.networks import ApplyPlan, Identity
+from scheduler.libvirt.network.leases.protocol import LEASE_S, ROUND_S
+from tests.support.listed_nodes import ListedNodes
 from tests.support.network_hosts import Guest, NetworkHosts, mac_of, needs_network_hosts, overlay, port, provider
 from tests.support.sizes import full_size_only
 from tests.support.waiting import until
@@ -129,6 +132,35 @@ def test_the_last_voter_tells_a_removed_host_to_give_way() -> None:
         pair.apply(pair.plan(LAN, EDGE, hosts=(Peer(last.name, last.address),)), to=[last])
         until(lambda: last.status().active, "the last voter runs the router")
         assert not removed.status().active
+
+
+def test_a_router_stays_when_the_list_of_nodes_closes_and_leaves_a_revoked_host(tmp_path) -> None:
+    """The stored plans are those of release 0.4. The revoked host runs on, and never hears of it."""
+    nodes = ListedNodes(tmp_path)
+    with NetworkHosts(3) as hosts:
+        for number, host in enumerate(hosts.hosts, 1):
+            host.kill_agent(signal.SIGTERM)
+            host.key_file = str(nodes.key_file(number))
+            host.start_agent()
+            host.key_file = ""
+        hosts.apply(hosts.plan(LAN, EDGE))
+        holder = hosts.holder("edge")
+        holder.run_in("router", "edge", "ip", "link", "set", "lo", "alias", "marked")
+        for number, host in enumerate(hosts.hosts, 1):
+            host.call(ApplyPlan(base=-1, identity=Identity(key_file=str(nodes.key_file(number)))))
+        own = hosts.hosts.index(holder) + 1
+        others = sorted({1, 2, 3} - {own})
+
+        nodes.store(nodes.open)
+        nodes.store(nodes.open.closed())
+        outlasted_s = time.monotonic() + LEASE_S + ROUND_S
+        until(lambda: hosts.holders() != {"edge": holder} or time.monotonic() > outlasted_s, "a lease's time passes")
+        assert hosts.holders() == {"edge": holder}
+        assert "marked" in holder.run_in("router", "edge", "ip", "link", "show", "lo")
+
+        nodes.store(nodes.open.closed().without(own), others)
+        until(lambda: any(hosts[number - 1].status().active for number in others), "another host runs the router")
+        assert not holder.status().active
 
 
 def test_a_host_that_is_drained_or_shuts_down_hands_the_router_over(hosts: NetworkHosts) -> None:
