@@ -14,6 +14,7 @@ from ringstead.processes.host_notes import note_host
 from ringstead.processes.life import Stop
 from ringstead.services.compute import serve_host
 from ringstead.settings.config import ComputeConfig
+from ringstead.settings.wire_tls import TlsFiles
 from scheduler.libvirt.ring_disks.service import serve
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 
@@ -23,8 +24,9 @@ async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], 
     if not config.ring_address:
         raise ConfigError("this host has no disk service; it needs QEMU, and the setting `listen` or `ring_listen`")
     config.check_nbd_socket()
+    node_list = TlsFiles(config.cluster_key_file).node_list
     settings = DiskServiceSettings(
-        config.host, config.data_dir, config.ring_address, config.nbd_socket, config.boot_file
+        config.host, config.data_dir, config.ring_address, config.nbd_socket, config.boot_file, node_list
     )
 
     def started() -> None:

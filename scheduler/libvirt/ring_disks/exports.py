@@ -8,8 +8,6 @@ Invariants:
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -31,23 +29,6 @@ TOOL_S_MAX: Final = 50.0
 """How long a tool's read waits for a holder that does not answer."""
 _CONFIRM_S_MAX: Final = 5.0
 """How long a handshake waits for the writer. The writer needs less than this to give up on a silent copy."""
-
-
-def export_name(opening: Opening, key: bytes) -> str:
-    """Return the signed name by which an NBD client opens a disk. All guests share one socket, so it must be unguessable."""
-    name = f"{opening.group}.{opening.uuid}.{opening.server_id}"
-    signature = hmac.new(key, b"export " + name.encode(), hashlib.sha256).hexdigest()
-    return f"{name}.{signature[:32]}"
-
-
-def opening_of(name: str, key: bytes) -> Opening | None:
-    """Return the disk and guest that an export's name stands for. None unless the name is signed with this key."""
-    parts = name.split(".")
-    if len(parts) != 4:
-        return None
-    opening = Opening(*parts[:3])
-    is_signed = hmac.compare_digest(export_name(opening, key).encode(), name.encode())
-    return opening if is_signed else None
 
 
 def permitted(opening: Opening, layout: Layout, host: str) -> tuple[LayoutEntry, bool]:

@@ -9,7 +9,7 @@ closes the copies' connections, and stores the stamps. Each of these steps has a
 
 Invariants:
 - Only one disk service runs in a folder.
-- An NBD client opens a disk only by a name that is signed with the cluster key.
+- An NBD client opens a disk only by a name that the service has signed (export_names.py).
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import handlers, nbd
 from scheduler.libvirt.ring_disks.calls import Opening, Stopping
-from scheduler.libvirt.ring_disks.exports import Export, export_name, opening_of
+from scheduler.libvirt.ring_disks.export_names import ExportNames
+from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.folder import StoreFolder
 from scheduler.libvirt.ring_disks.network import Sockets, enlarge_buffers
 from scheduler.libvirt.ring_disks.node import Machine, Node
@@ -84,6 +85,7 @@ class Service:
         folder = partial(StoreFolder, settings.folder / ring.FOLDER)
         machine = Machine(self.sockets, folder, blocking, soon, boot, Random(), time.time)
         self.node: Node = Node(self.name, machine, nursery)
+        self._names = ExportNames(settings.folder / ring.FOLDER / "export-secret", access.key, boot)
         self._stopped_file = settings.folder / ring.FOLDER / "stopped"
         with suppress(HypervisorError, OSError):
             stored = read_record(self._stopped_file, StoppedHosts)
@@ -119,7 +121,7 @@ class Service:
     async def _export(self, node: Node, call: ring.ExportRingDisk) -> ring.Export:
         """Return the NBD socket and the signed name by which a guest or a tool opens a disk."""
         group, entry = await node.get(call.disk_id)
-        name = export_name(Opening(group.id, entry.disk.uuid, call.server_id), self.access.key)
+        name = self._names.name_of(Opening(group.id, entry.disk.uuid, call.server_id))
         return ring.Export(str(self._settings.nbd_socket), name)
 
     async def _reconnect(self, node: Node, call: ring.Reconnect) -> None:
@@ -140,7 +142,7 @@ class Service:
 
     async def _open(self, name: str) -> Export:
         """Return the export that an NBD client has named. Raises Refused unless the name is signed, and HypervisorError."""
-        opening = opening_of(name, self.access.key)
+        opening = self._names.opening_of(name)
         if opening is None:
             raise Refused("there is no such export")
         export = Export(self.node, opening)
@@ -159,6 +161,15 @@ class Service:
             log.exception("an NBD connection has failed")
         finally:
             del self._clients[client]
+
+    async def change_export_secret(self) -> None:
+        """See `ExportNames.change_secret`. A host that is no node keeps the wire key."""
+
+        def connected() -> list[Opening]:
+            return [client.export.opening for client in self._clients if client.export is not None]
+
+        if self._settings.node_list_file is not None:
+            await self._names.change_secret(self._settings.node_list_file, self.node, connected)
 
     async def keep_stopped_hosts_stored(self) -> None:
         """Store which hosts have stopped in order, whenever that changes. Runs until cancelled."""
@@ -309,6 +320,7 @@ async def _run(
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(service.keep_stopped_hosts_stored)
+            nursery.start_soon(service.change_export_secret)
             nursery.start_soon(Upkeep(service.node).run)
             nursery.start_soon(trio.serve_listeners, service.answer_agent, [for_agent])
             nursery.start_soon(trio.serve_listeners, service.answer_nbd, [for_qemu])

@@ -19,3 +19,5 @@ class DiskServiceSettings:
     """The socket for QEMU, which needs a path of at most 107 bytes. The socket gets the group of `folder`."""
     boot_file: Path | None = None
     """New content in it counts as a new boot."""
+    node_list_file: Path | None = None
+    """Where the list of nodes is, or will be. Only its existence matters: see export_names.py."""

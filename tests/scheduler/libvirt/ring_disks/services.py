@@ -26,13 +26,16 @@ class LocalHost(Host):
         self.reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.reservation.bind(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
-        self._settings = DiskServiceSettings(name, folder, self.address, sockets / name)
+        (boot_file := folder / "boot").write_text("first")
+        self.settings = DiskServiceSettings(
+            name, folder, self.address, sockets / name, boot_file, folder / "nodes.json"
+        )
         self._access, self._nursery = access, nursery
 
     async def start(self):
         async def run(task_status):
             with self._scope:
-                await serve(self._settings, self._access, task_status=task_status)
+                await serve(self.settings, self._access, task_status=task_status)
             self._ended.set()
 
         self._scope, self._ended = trio.CancelScope(), trio.Event()
