@@ -6,6 +6,7 @@ Anybody on the network can fetch them, so they have only public facts: addresses
 from __future__ import annotations
 
 import base64
+import re
 import ssl
 from collections.abc import Sequence
 from typing import Final
@@ -14,8 +15,9 @@ from ringstead.node.netboot.record import Build, Netboot, tls_port
 from ringstead.node.record import Member
 
 SERVERS_MAX: Final = 8
-"""On each network. The kernel's command line has 2,048 bytes, and the CA takes a third."""
+"""On each network. The kernel's command line has 2,048 bytes, and each of the two CAs of a rotation takes a third."""
 
+_CERTIFICATE: Final = re.compile(f"{ssl.PEM_HEADER}.*?{ssl.PEM_FOOTER}", re.DOTALL)
 _TO_DISK: Final = """\
 :disk
 imgfree
@@ -50,12 +52,15 @@ def installer_script(build: Build, options: str, mac: str) -> str:
 def cluster_options(record: Netboot, members: Sequence[Member], first: Member, authority_pem: str) -> str:
     """Return the kernel options that tell the installer its cluster: the boot servers, and the CA's certificate.
 
-    The boot network's addresses come first, and on each network that of the node `first`.
+    The boot network's addresses come first, and on each network that of the node `first`. During a rotation
+    `authority_pem` has several CAs. The installer gets the oldest and the newest, so it outlasts the oldest one's end.
     """
     ordered = sorted(members, key=lambda member: member.number != first.number)
     booting = [(record.addresses[each.number], each) for each in ordered if each.number in record.addresses]
     own = [(each.place.address, each) for each in ordered if ":" not in each.place.address]
     chosen = (*booting[:SERVERS_MAX], *own[:SERVERS_MAX])
     servers = dict.fromkeys(f"{address}:{tls_port(member.place)}" for address, member in chosen)
-    authority = base64.b64encode(ssl.PEM_cert_to_DER_cert(authority_pem)).decode()
+    certificates = [ssl.PEM_cert_to_DER_cert(each) for each in _CERTIFICATE.findall(authority_pem)]
+    del certificates[1:-1]
+    authority = base64.b64encode(b"".join(certificates)).decode()
     return f"ringstead.servers={','.join(servers)} ringstead.ca={authority}"

@@ -12,7 +12,6 @@ Invariant: clients are not authenticated, so everything that they can cause is b
 
 from __future__ import annotations
 
-import hmac
 import json
 import math
 import re
@@ -31,9 +30,10 @@ from proxy.http.ranges import parse_ranges
 from proxy.store.model import NoSuchContainer, NoSuchObject, StoreError
 from ringstead.node.netboot import scripts
 from ringstead.node.netboot.record import Netboot
-from ringstead.node.netboot.stored import BootStore, download_path
+from ringstead.node.netboot.stored import BootStore, has_valid_ticket
 from ringstead.processes.control_client import Answer, gateway_path
 from ringstead.processes.sockets import reachable
+from ringstead_common.cluster_keys import ClusterKeys
 from ringstead_common.trio_waiting import polls
 from scheduler.formats.installer_protocol import CALL_BYTES_MAX
 
@@ -69,10 +69,15 @@ class BootServer:
     """The handlers of both ports. `options` gives `scripts.cluster_options` as they are now."""
 
     def __init__(
-        self, store: BootStore, key: bytes, socket_dir: Path, record: Callable[[], Netboot], options: Callable[[], str]
+        self,
+        store: BootStore,
+        keys: ClusterKeys,
+        socket_dir: Path,
+        record: Callable[[], Netboot],
+        options: Callable[[], str],
     ) -> None:
         self._store = store
-        self._key = key
+        self._keys = keys
         self._gateway = gateway_path(socket_dir)
         self._record = record
         self._options = options
@@ -99,8 +104,7 @@ class BootServer:
         if (request.method, request.path) == ("POST", b"/call"):
             return await self._call(request)
         name = unquote(request.path.rpartition(b"/")[2].decode("latin-1"))
-        valid_path = download_path(self._key, name).encode()
-        has_ticket = hmac.compare_digest(valid_path, request.path)
+        has_ticket = has_valid_ticket(self._keys(), name, request.path)
         if request.method not in ("GET", "HEAD") or not has_ticket:
             return Refusal(404, "there is no such file")
         return await self._send(request, name)

@@ -13,12 +13,13 @@ import base64
 import fcntl
 import socket
 import ssl
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Interface
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -29,7 +30,7 @@ from proxy.http.tls_socket import Tls
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from proxy.store.streams import read_all
-from ringstead.errors import RingsteadError
+from ringstead.errors import ConfigError, RingsteadError
 from ringstead.node.hosts import HostPorts
 from ringstead.node.location import SYSTEM_FILE
 from ringstead.node.netboot import dhcp, scripts
@@ -41,9 +42,12 @@ from ringstead.node.netboot.server import BootServer
 from ringstead.node.netboot.stored import BootStore
 from ringstead.node.record import Record
 from ringstead.node.state import Node
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys
+from ringstead.settings.followed_file import FollowedFile
 from ringstead_common.tls import node_server_context
 from storage_node.wire.transport import TlsTransport
+
+T = TypeVar("T")
 
 UNCONFIRMED_S_MAX: Final = 60.0
 RETRY_S: Final = 30.0
@@ -96,9 +100,9 @@ class BootService:
         self._cluster = cluster
         self._record = Netboot()
         self._confirmed_s = trio.current_time()
-        self._authority = node.tls.authority.read_text()
-        key = load_cluster_key(node.directory.key_file)
-        self._handlers = BootServer(self._store, key, node.directory.run_dir, lambda: self._record, self._options)
+        self._authority = _followed(node.tls.authority, Path.read_text)
+        keys = cluster_keys(node.directory.key_file)
+        self._handlers = BootServer(self._store, keys, node.directory.run_dir, lambda: self._record, self._options)
         self.served = self._handlers.served
         self._servers: dict[tuple[str, int], HttpServer] = {}
         self._dnsmasq: Dnsmasq | None = None
@@ -112,7 +116,7 @@ class BootService:
 
     def _options(self) -> str:
         """Return the kernel options that tell an installer this cluster's present servers and its CA."""
-        return scripts.cluster_options(self._record, self._cluster.members, self._node.member, self._authority)
+        return scripts.cluster_options(self._record, self._cluster.members, self._node.member, self._authority())
 
     async def follow(self, data: bytes, cluster: Record, hosts: HostPorts) -> None:
         """Start and stop the servers and dnsmasq as the record says, which a majority has just given. Update `state`.
@@ -191,13 +195,13 @@ class BootService:
         return problems
 
     def _server(self, *, is_public: bool) -> HttpServer:
-        """Make the server of one port. The public one takes plain HTTP, and HTTPS for BMCs that demand it."""
-        oldest = (
-            ssl.TLSVersion.TLSv1_2 if is_public else ssl.TLSVersion.TLSv1_3
-        )  # many BMCs have nothing later than 1.2
-        context = node_server_context(self._node.tls.node, minimum_version=oldest)
-        assert context is not None
-        tls = Tls(lambda connected, received: TlsTransport(connected, context, None, received), lambda _: is_public)
+        """Make the server of one port. The public one takes plain HTTP, and HTTPS for BMCs that demand it.
+
+        Neither port asks for a client's certificate. Many BMCs have nothing later than TLS 1.2.
+        """
+        oldest = ssl.TLSVersion.TLSv1_2 if is_public else ssl.TLSVersion.TLSv1_3
+        context = _followed(self._node.tls.node, partial(node_server_context, minimum_version=oldest))
+        tls = Tls(lambda connected, received: TlsTransport(connected, context(), None, received), lambda _: is_public)
         return HttpServer(self._handlers.plain if is_public else self._handlers.secure, _LIMITS, tls=tls)
 
     def _has_left(self, number: int) -> bool:
@@ -266,6 +270,18 @@ class BootService:
         if leases != self._stored_leases:
             await self._store.add_leases(leases)
             self._stored_leases = leases
+
+
+def _followed(path: Path, load: Callable[[Path], T]) -> FollowedFile[T]:
+    """Follow a file of certificates, which a rotation of the cluster key replaces. Raises ConfigError."""
+
+    def load_file() -> T:
+        try:
+            return load(path)
+        except OSError as error:
+            raise ConfigError(f"{path}: {error.strerror or error}; restart the node to recreate the file") from error
+
+    return FollowedFile(path, load_file)
 
 
 def _obstacle(settings: Dhcp, own: IPv4Interface | None) -> str:

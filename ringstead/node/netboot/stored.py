@@ -26,6 +26,7 @@ from ringstead.errors import RingsteadError
 from ringstead.node.netboot.dhcp import Leases, merged
 from ringstead.node.netboot.record import KEEP_S, Build, Netboot
 from ringstead.node.registry import NETBOOT
+from ringstead_common.cluster_keys import KeySet
 from scheduler.metal.image.manifest import Manifest
 
 IMAGES: Final = b"\x00images"
@@ -37,6 +38,11 @@ def download_path(cluster_key: bytes, object_name: str) -> str:
     """Return the URL path at which each boot server gives out this object. The ticket in it is good for no other."""
     ticket = hmac.digest(cluster_key, f"ringstead boot download {object_name}".encode(), "sha256")
     return f"/objects/{ticket.hex()}/{quote(object_name, safe='')}"
+
+
+def has_valid_ticket(keys: KeySet, object_name: str, path: bytes) -> bool:
+    """Tell whether this is the object's `download_path` under a key that still counts."""
+    return any(hmac.compare_digest(download_path(key, object_name).encode(), path) for key in keys.accepted)
 
 
 class BootStore:

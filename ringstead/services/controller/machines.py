@@ -22,7 +22,8 @@ from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.health.controllers import controllers_without
 from ringstead.health.loss import may_stop
 from ringstead.health.machines import DOUBTFUL_S_MAX, ask_machines
-from ringstead.node.certificates import Authority
+from ringstead.node.keys.invitations import check_may_invite, pin_for
+from ringstead.node.keys.removal import shut_out_replaced
 from ringstead.node.maintenance import CONFIRM_S
 from ringstead.node.netboot.record import http_port
 from ringstead.node.netboot.stored import BootStore, download_path
@@ -34,6 +35,7 @@ from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.ring_disks import health_of
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ServiceConfig
+from ringstead_common.cluster_keys import ClusterKeys, as_keys
 from scheduler.errors import RequestError
 from scheduler.formats.installer_protocol import Download
 from scheduler.pools.safety.disks import Safety
@@ -52,17 +54,17 @@ def _explained() -> Iterator[None]:
         yield
     except UsageError as error:
         raise RequestError(str(error)) from error
-    except (StoreError, RingsteadError) as error:
+    except (StoreError, RingsteadError, OSError) as error:
         raise ClusterUnavailable(f"the cluster cannot answer now: {str(error) or type(error).__name__}") from error
 
 
 class ClusterMachineServices:
     """Gives the tasks of machines the cluster's nodes, boot servers and tokens. `MachineServices` documents its methods."""
 
-    def __init__(self, settings: ServiceConfig, store: ObjectStore, key: bytes) -> None:
+    def __init__(self, settings: ServiceConfig, store: ObjectStore, key: bytes | ClusterKeys) -> None:
         self._settings = settings
         self._store = store
-        self._key = key
+        self._keys = as_keys(key)
         self._registry = Registry(store)
         self._is_node = DataDirectory(settings.ring_file.parent).member_file.exists()
 
@@ -104,7 +106,7 @@ class ClusterMachineServices:
         name = build.object_name("system")
         return replace(
             service,
-            system=Download(download_path(self._key, name), system.size_bytes, system.md5),
+            system=Download(download_path(self._keys().present, name), system.size_bytes, system.md5),
             system_bytes=build.manifest.system_bytes,
             iso_url=f"http://{server}/{build.id}/installer.iso" if server else "",
         )
@@ -163,6 +165,7 @@ class ClusterMachineServices:
         return "" if permission.may_stop else permission.reason
 
     async def invite(self, *, replaces: str = "", reinstalls: str = "") -> tuple[str, ...]:
+        key_file = self._settings.cluster_key_file
         with _explained():
             record = await self._record()
             old = record.member(replaces or reinstalls) if replaces or reinstalls else None
@@ -174,15 +177,18 @@ class ClusterMachineServices:
             secret = secrets.token_bytes(SECRET_BYTES)
             number = old.number if old else 0
             try:
+                check_may_invite(key_file)
                 await self._registry.invite(secret, number, keeps=bool(reinstalls))
             except RingsteadError as error:  # asking again would not help
                 raise RequestError(str(error)) from error
-        authority = Authority(self._key)
-        places = [member.place for member in answering][:TOKENS_MAX]
-        return tuple(Token(at.address, at.port, authority.pin(at.address), secret).text() for at in places)
+            if old is not None:
+                await shut_out_replaced(key_file, old)
+            asked = list(answering)[:TOKENS_MAX]
+            tokens = [Token(each.place.address, each.place.port, pin_for(key_file, each), secret) for each in asked]
+        return tuple(token.text() for token in tokens)
 
     def download(self, image: ImageRecord) -> Download:
-        return Download(download_path(self._key, image.object_name), image.size_bytes, image.checksum)
+        return Download(download_path(self._keys().present, image.object_name), image.size_bytes, image.checksum)
 
     async def read_mark(self, machine_id: str) -> str:
         with _explained():

@@ -401,7 +401,7 @@ def _assemble(
         replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(keys, SEALING_PURPOSE))),
         has_format_4=partial(has_format_4, cluster),
         has_format_5=partial(has_format_5, cluster),
-        site=ClusterMachineServices(config, objects, keys().present),
+        site=ClusterMachineServices(config, objects, keys),
     )
     settings = controller_settings(config)
     topology = config.topology_file

@@ -49,7 +49,8 @@ class Refused(OSError):
 class Cluster:
     """A client of the cluster's boot servers.
 
-    `servers` are like `192.0.2.1:8090` or `[2001:db8::1]:8090`. `ca` is DER in base64. Raises ValueError.
+    `servers` are like `192.0.2.1:8090` or `[2001:db8::1]:8090`. `ca` is the DER of one or more CAs, in base64.
+    Raises ValueError.
     """
 
     def __init__(self, servers: Sequence[str], ca: str) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import shutil
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,18 +25,23 @@ from proxy.store.streams import BytesStream, read_all
 from ringstead.commands.cloud.machine.netboot import image
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.health.findings import netboot_findings
-from ringstead.node.netboot import dhcp
+from ringstead.node.certificates import Authority
+from ringstead.node.netboot import dhcp, scripts
 from ringstead.node.netboot.dhcp import RANGE_MAX, SHARE_COUNT, Dhcp
 from ringstead.node.netboot.dnsmasq import Dnsmasq
 from ringstead.node.netboot.launcher import Start, find_dnsmasq
 from ringstead.node.netboot.record import KEEP_S, Netboot
 from ringstead.node.netboot.server import Patched
-from ringstead.node.netboot.stored import BootStore
+from ringstead.node.netboot.stored import BootStore, download_path, has_valid_ticket
+from ringstead.node.record import Member, Place
+from ringstead_common.tls import installer_context
 from scheduler.metal.image.manifest import FILES
+from scheduler.metal.image.ramdisk import KERNEL_OPTIONS
 from tests.proxy.store.records.site import site_of
 from tests.support.memory import memory_folder
 from tests.support.namespaces import Machine, Network, missing
 from tests.support.netboot import discover, lease, random_build
+from tests.support.rotating_keys import RotatingKeys
 from tests.support.waiting import until
 
 
@@ -245,3 +252,28 @@ async def test_the_packages_unit_leases_addresses_until_the_connection_ends(tmp_
         assert (
             b":67 " not in (await trio.run_process(["ss", "-N", server.namespace, "-lun"], capture_stdout=True)).stdout
         )
+
+
+def test_a_ticket_counts_until_its_key_has_ended() -> None:
+    keys = RotatingKeys()
+    old = download_path(keys().present, "image").encode()
+    keys.rotate()
+    new = download_path(keys().present, "image").encode()
+    assert [has_valid_ticket(keys(), "image", path) for path in (old, new)] == [True, True]
+    keys.end_earlier()
+    assert [has_valid_ticket(keys(), "image", path) for path in (old, new)] == [False, True]
+    assert not has_valid_ticket(keys(), "other", new)
+
+
+def test_during_rotations_an_installer_trusts_the_oldest_and_the_newest_ca() -> None:
+    """They fit into the kernel's command line, with the longest addresses of the most servers."""
+    authorities = [Authority(bytes([number]) * 32).certificate() for number in range(3)]
+    members = [Member(number, number, Place(f"192.168.100.{100 + number}", 60000, 1, 1)) for number in range(20)]
+    record = Netboot(addresses={number: f"192.168.200.{100 + number}" for number in range(20)})
+    options = scripts.cluster_options(record, members, members[0], "".join(authorities))
+    trusted = installer_context(base64.b64decode(options.partition("ringstead.ca=")[2])).get_ca_certs(binary_form=True)
+    assert {ssl.DER_cert_to_PEM_cert(each) for each in trusted} == {authorities[0], authorities[2]}
+    others = (
+        "BOOT_IMAGE=/vmlinuz initrd=initrd BOOTIF=01-02-00-00-00-00-01 ringstead.ip=192.168.200.200/24,192.168.200.254"
+    )
+    assert len(f"{KERNEL_OPTIONS} {options} {others}") < 2048
