@@ -18,8 +18,10 @@ from ringstead_common.messages import short
 from scheduler.errors import RequestError
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.records.applications.alarms import ACTION_LISTS, AlarmRecord
+from scheduler.records.key_marks import present_mark
 from scheduler.records.secrets import PoolSecrets
 
+_KEY_MARKS: Final = "key_marks"
 _ORIGIN: Final = re.compile(r"([\w+]+://)(?:[^/?#]*@)?([^/?#]*)")
 
 
@@ -98,12 +100,41 @@ def check_allowed(url: str, allowed: SelfService) -> None:
             raise RequestError(f"alarms may not send mail to {address}; ask the operator to add it to alarm_mail_allow")
 
 
-def seal_actions(secrets: PoolSecrets, alarm_id: str, settings: Mapping[str, Any]) -> bytes:
-    """Return the lists of actions in an alarm's settings, encrypted for storing in that alarm's record."""
-    lists = {key: settings[key] for key in ACTION_LISTS.values()}
-    return secrets.seal_json(f"action list of alarm {alarm_id}", lists)
+def seal_actions(
+    secrets: PoolSecrets, alarm_id: str, settings: Mapping[str, Any], before: AlarmRecord | None = None
+) -> bytes:
+    """Return the lists of actions in an alarm's settings, encrypted for storing in that alarm's record.
+
+    A webhook keeps the mark that it has in the record `before`. A new one gets that of the present cluster key.
+    """
+    stored = {key: settings[key] for key in ACTION_LISTS.values()}
+    if mark := present_mark(secrets.keys()):
+        old_marks = _webhook_marks(secrets, before) if before else {}
+        stored[_KEY_MARKS] = {url: old_marks.get(url, mark) for url in _webhooks(stored)}
+    return secrets.seal_json(f"action list of alarm {alarm_id}", stored)
 
 
 def open_actions(secrets: PoolSecrets, alarm: AlarmRecord) -> dict[str, Sequence[str]]:
     """Decrypt an alarm's actions, and return their URLs by the name of their setting. Raises SecretUnreadable."""
+    return {key: urls for key, urls in _open(secrets, alarm).items() if key != _KEY_MARKS}
+
+
+def has_earlier_webhook(secrets: PoolSecrets, alarm: AlarmRecord) -> bool:
+    """Tell whether an alarm had one of its webhooks before the present cluster key. Raises SecretUnreadable."""
+    mark = present_mark(secrets.keys())
+    return any(each != mark for each in _webhook_marks(secrets, alarm).values())
+
+
+def _webhook_marks(secrets: PoolSecrets, alarm: AlarmRecord) -> dict[str, str]:
+    """Return, by URL, the mark of the cluster key under which each webhook was added."""
+    stored = _open(secrets, alarm)
+    marks = stored.get(_KEY_MARKS, {})
+    return {url: marks.get(url, "") for url in _webhooks(stored)}
+
+
+def _webhooks(lists: Mapping[str, Any]) -> list[str]:
+    return [url for key in ACTION_LISTS.values() for url in lists[key] if kind_of(url) is ActionKind.WEBHOOK]
+
+
+def _open(secrets: PoolSecrets, alarm: AlarmRecord) -> dict[str, Any]:
     return dict(secrets.open_json(f"action list of alarm {alarm.id}", alarm.sealed_actions or b""))

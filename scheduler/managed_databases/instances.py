@@ -22,6 +22,7 @@ from scheduler.records.applications.databases import (
     RepositoryRecord,
 )
 from scheduler.records.compute.first_boot import FirstBootRecord
+from scheduler.records.key_marks import present_mark
 from scheduler.records.network.networks import (
     AddressRecord,
     FloatingIpRecord,
@@ -171,7 +172,8 @@ def new_record(transaction: TransactionContext, instance_id: str, first: Add | N
     """
     certificate, key = secrets.new_authority(instance_id)
     assert transaction.secrets is not None
-    secrets.seal(transaction.connection, transaction.secrets, instance_id, secrets.InstanceSecrets(key, first))
+    made = secrets.InstanceSecrets(key, first, key_mark=present_mark(transaction.secrets.keys()))
+    secrets.seal(transaction.connection, transaction.secrets, instance_id, made)
     ids = {name: transaction.new_id() for name in (*PART_FIELDS, "operation_id")}
     times = {"created_s": transaction.now_s, "changed_s": transaction.now_s}
     return DatabaseRecord(

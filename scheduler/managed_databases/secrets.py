@@ -41,6 +41,7 @@ class InstanceSecrets:
     """The secrets of one instance. All keys and certificates are PEM.
 
     `first` are the databases and users that it starts with. `certificate` is the server's, for these `names`.
+    `key_mark` names the cluster key under which the authority was made.
     """
 
     authority_key: str = field(repr=False)
@@ -48,11 +49,14 @@ class InstanceSecrets:
     names: tuple[str, ...] = ()
     certificate: str = ""
     private_key: str = field(default="", repr=False)
+    key_mark: str = ""
 
 
 def seal(connection: Connection, secrets: PoolSecrets, instance_id: str, value: InstanceSecrets) -> None:
     """Encrypt an instance's secrets, and store them in place of the earlier ones."""
     fields = converter().unstructure(value)
+    if not value.key_mark:
+        del fields["key_mark"]
     sealed = secrets.seal_json(f"secret of database {instance_id}", fields)
     if not store.change(connection, DatabaseSecretsRecord, instance_id, sealed=sealed):
         store.add(connection, DatabaseSecretsRecord(instance_id, sealed))

@@ -27,6 +27,7 @@ from sqlalchemy import Connection, delete, insert, select
 
 from ringstead_common.cluster_keys import ClusterKeys, Derived, as_keys
 from scheduler.errors import SchedulerError
+from scheduler.records.key_marks import present_mark
 from scheduler.records.tables import POOL_SECRETS
 
 if TYPE_CHECKING:
@@ -39,6 +40,8 @@ _BMC: Final = "/bmc"
 """After a host's id, the key of the row with its BMC's password."""
 _TLS: Final = "/tls"
 """After a certificate's id, the key of the row with its PEM text."""
+_KEPT: Final = b" kept"
+"""Authenticated with a password that an earlier cluster key had sealed too, so that it does not pass for a new one."""
 _GUEST: Final = b"/guest"
 """Authenticated with a guest's password, so that no other secret can be passed off as one."""
 
@@ -58,8 +61,12 @@ class EarlierRows:
 
 def login_stamp(connection: Connection, pool_id: str) -> bytes:
     """A value that changes whenever a pool's password is sealed, and says nothing about the password."""
-    sealed = connection.scalar(select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == pool_id))
-    return bytes(sealed or b"")[:_NONCE_BYTES]
+    return bytes(_read_row(connection, pool_id) or b"")[:_NONCE_BYTES]
+
+
+def _read_row(connection: Connection, name: str) -> bytes | None:
+    sealed: bytes | None = connection.scalar(select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == name))
+    return sealed
 
 
 def _derive(cluster_key: bytes, purpose: bytes) -> bytes:
@@ -103,28 +110,47 @@ class PoolSecrets:
 
     def seal(self, connection: Connection, pool_id: str, password: str) -> None:
         """Keep the password of a pool, in place of an earlier one."""
-        sealed = self._encrypt(password.encode(), pool_id.encode())
-        connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == pool_id))
-        connection.execute(insert(POOL_SECRETS).values(pool_id=pool_id, sealed=sealed))
+        self._store(connection, pool_id, password, self._is_earlier(connection, pool_id, password))
+
+    def _store(self, connection: Connection, name: str, password: str, is_earlier: bool) -> None:
+        label = name.encode() + _KEPT if is_earlier else name.encode()
+        sealed = self._encrypt(password.encode(), label)
+        connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == name))
+        connection.execute(insert(POOL_SECRETS).values(pool_id=name, sealed=sealed))
+
+    def _is_earlier(self, connection: Connection, name: str, password: str) -> bool:
+        """Tell whether a row has this password, and had it before the present cluster key."""
+        if not present_mark(self.keys()):
+            return False
+        sealed = _read_row(connection, name)
+        if sealed is None or self._is_new(name, sealed):
+            return False
+        return self._open_row(name, sealed) == password.encode()
+
+    def _is_new(self, name: str, sealed: bytes) -> bool:
+        return _decrypt([self._ciphers.present()], sealed, name.encode()) is not None
+
+    def _open_row(self, name: str, sealed: bytes) -> bytes | None:
+        ciphers = self._ciphers.known()
+        clear = _decrypt(ciphers, sealed, name.encode())
+        return _decrypt(ciphers, sealed, name.encode() + _KEPT) if clear is None else clear
 
     def open(self, connection: Connection, pool_id: str) -> str:
         """The password of a pool. SecretUnreadable where there is none that this key opens."""
-        query = select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == pool_id)
-        sealed = connection.execute(query).scalar_one_or_none()
+        sealed = _read_row(connection, pool_id)
         if sealed is None:
             raise SecretUnreadable(
                 f"pool {pool_id} has no password here; run `ringstead pool set --password`, or add it again"
             )
-        clear = _decrypt(self._ciphers.known(), sealed, pool_id.encode())
+        clear = self._open_row(pool_id, sealed)
         if clear is None:
             raise SecretUnreadable(f"the password of pool {pool_id} was encrypted with another cluster key")
         return clear.decode()
 
     def sealed_earlier(self, connection: Connection) -> EarlierRows:
-        """Return the owners of the passwords and certificates that the present cluster key has not sealed."""
-        present = [self._ciphers.present()]
+        """Return the owners of the passwords and certificates that are older than the present cluster key."""
         rows = connection.execute(select(POOL_SECRETS.c.pool_id, POOL_SECRETS.c.sealed))
-        names = [name for name, sealed in rows if _decrypt(present, sealed, name.encode()) is None]
+        names = [name for name, sealed in rows if not self._is_new(name, sealed)]
         return EarlierRows(
             pool_ids={name for name in names if "/" not in name},
             bmc_owner_ids={name.removesuffix(_BMC) for name in names if name.endswith(_BMC)},
@@ -153,6 +179,11 @@ class PoolSecrets:
             raise SecretUnreadable(
                 f"the BMC's password cannot be read; run `ringstead host set {host_name} --bmc-password`"
             ) from None
+
+    def copy_bmc(self, connection: Connection, from_id: str, to_id: str, host_name: str) -> None:
+        """Keep a BMC's password for another holder too. Raises SecretUnreadable."""
+        password = self.open_bmc(connection, from_id, host_name)
+        self._store(connection, to_id + _BMC, password, self._is_earlier(connection, from_id + _BMC, password))
 
     def forget_bmc(self, connection: Connection, host_id: str) -> None:
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == host_id + _BMC))

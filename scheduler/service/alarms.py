@@ -116,7 +116,7 @@ async def update_alarm(request: UpdateAlarm, context: Context) -> AlarmRecord:
         old = settings_of(alarm, actions.open_actions(context.secrets, alarm))
         settings = _settings_after(context, connection, request, old)
         changed = {key: value for key, value in settings.items() if value != old[key]}
-        columns = _columns(context, alarm.id, settings)
+        columns = _columns(context, alarm.id, settings, alarm)
         if changed.keys() & {"rule", "enabled"}:
             _begin_watching(connection, alarm.project, alarm.id, settings)
             columns["watching_s"] = now_s
@@ -193,12 +193,12 @@ def _begin_watching(connection: Connection, project: str, alarm_id: str, setting
         events.watch_project(connection, project)
 
 
-def _columns(context: Context, alarm_id: str, settings: Settings) -> dict[str, Any]:
+def _columns(context: Context, alarm_id: str, settings: Settings, before: AlarmRecord | None = None) -> dict[str, Any]:
     """Return the fields of an alarm's record for these settings, with the actions sealed."""
     columns = {key: value for key, value in settings.items() if key not in ACTION_LISTS.values()}
     columns["rule"] = AlarmRule.of(settings["rule"])
     columns["time_constraints"] = tuple(settings["time_constraints"])
-    columns["sealed_actions"] = actions.seal_actions(context.secrets, alarm_id, settings)
+    columns["sealed_actions"] = actions.seal_actions(context.secrets, alarm_id, settings, before)
     return columns
 
 

@@ -143,9 +143,6 @@ class Resource(Cloud, Protocol):
     def is_protected(self, other_id: str) -> bool:
         """Tell whether the stack has that resource as an external one, or under another deletion policy than `Delete`."""
 
-    def signal_url(self) -> str:
-        """Return the URL that signals this resource. Its secret works for this resource alone."""
-
 
 class Step(Resource, Protocol):
     """A resource while the engine changes it. `properties` are the wanted ones, and hold no `Unknown`."""
@@ -168,6 +165,9 @@ class Step(Resource, Protocol):
     """`request_update` has started it, and no user."""
     template_digest: str
     """For groups: it changes with the files and the environment that decide what a member is."""
+
+    def signal_url(self) -> str:
+        """Return the URL that signals this resource alone. It works once it is recorded as `signal_url_attribute`."""
 
     async def metadata_address(self, *, of_all_guests: bool) -> str:
         """Return the metadata service's address; empty unless it serves some of the cloud's guests, or all if asked."""
@@ -234,6 +234,8 @@ class ResourceType(Schema):
     """Its data needs consent even if the same operation has created it."""
     changes_attributes: Mapping[str, tuple[str, ...]] = {}
     """By property: the attributes that its update in place can change, besides the one of its own name."""
+    signal_url_attribute = ""
+    """The attribute that has its signal URL. Without one, it takes no signals that way."""
     has_large_data = False
     """Its `data` is large, and is read only by `signal` and through `data_of`. Elsewhere it appears empty."""
 

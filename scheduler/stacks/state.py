@@ -60,6 +60,7 @@ class State:
     is_released     `release` may have run, and `reclaim` has not
     keeps_data      a scaling group that keeps the data of the members that leave; see `planning/departures.py`
     is_kept         it has outlived its member, and is in the root stack without being in the template
+    key_marks       the cluster key under which each secret got its value; see `engine/secret_ages.py`
 
     `has_deletion_policy` says that the template names the policy, even if it is the default.
     """
@@ -89,6 +90,11 @@ class State:
     has_deletion_policy: bool = False
     keeps_data: bool = False
     is_kept: bool = False
+    key_marks: Mapping[str, str] = field(default_factory=dict)
+
+    def as_stored(self) -> Values:
+        """Return the JSON value that is sealed."""
+        return {name: value for name, value in vars(self).items() if value or name != "key_marks"}
 
 
 class _NestedTemplate(ResourceType):
@@ -154,6 +160,15 @@ class Node:
         known = self.type.properties or {}
         defaults = {name: each.default for name, each in known.items()}
         return defaults | dict(self.state.properties)
+
+    @property
+    def signal_secret(self) -> str:
+        """The secret of the signal URL that it was given; empty if it has none."""
+        kind = resource_types().get(self.record.kind)
+        if kind is None or not kind.signal_url_attribute:
+            return ""
+        url = self.state.attributes.get(kind.signal_url_attribute) or ""
+        return str(url).rpartition("/")[2]
 
     @property
     def outcome(self) -> Outcome:
@@ -313,15 +328,6 @@ class RecordedResource:
     @property
     def service_url(self) -> str:
         return self.tree.stack.api_url.removesuffix("/orchestration")
-
-    def signal_url(self) -> str:
-        """Return the URL that signals this resource. Its secret works for this resource alone."""
-        return f"{self.tree.stack.api_url}/signal/{self.node.id}/{signal_secret(self.tree.secrets, self.node.id)}"
-
-
-def signal_secret(secrets: PoolSecrets, resource_id: str) -> str:
-    """Return the secret in a resource's signal URL. It is derived from the id, and not stored."""
-    return secrets.first_digest(f"signal {resource_id}")
 
 
 def reference_digest(secrets: PoolSecrets, project: str, reference: object) -> str:

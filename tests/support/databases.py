@@ -81,7 +81,7 @@ class DatabaseCloud:
         """Run a new controller. `step` is called around each transaction, and each change of the pool or a guest."""
         tools, chooser = self.world.tools(step)
         tools.pools.links.clear()
-        driver, secrets = ModelDriver(self.guests, step), PoolSecrets(bytes(32))
+        driver, secrets = ModelDriver(self.guests, step), PoolSecrets(self.world.keys)
         self.controller = controller = Controller(
             name, replace(tools, secrets=secrets, **more_tools), chooser, lambda _: driver, SETTINGS, secrets=secrets
         )

@@ -17,6 +17,7 @@ from unittest.mock import patch
 import msgpack
 import trio
 
+from ringstead_common.cluster_keys import ClusterKeys
 from scheduler.claims.sql import SqlClaims
 from scheduler.drivers.hypervisor import HostFacts, PowerState, Refused, Unreachable
 from scheduler.drivers.network_plan import NetworkPlan
@@ -175,7 +176,7 @@ def model_hosts(count: int) -> Iterator[ModelHosts]:
 
 @asynccontextmanager
 async def model_cloud(
-    hosts: ModelHosts, folder: Path, may=lambda *question: True, now_s=time.time
+    hosts: ModelHosts, folder: Path, may=lambda *question: True, now_s=time.time, keys: bytes | ClusterKeys = bytes(32)
 ) -> AsyncIterator[ServedCloud]:
     """A controller whose only pool is these hosts."""
     engine, shelf = open_database(sqlite_url(folder / "controller.db"), one_connection=True), Shelf()
@@ -190,7 +191,7 @@ async def model_cloud(
     chooser = RingChooser(claims, time.monotonic)
     database, tracked = Database(engine, in_threads=False), TrackedClaims(claims, chooser.apply)
     tools = Tools(database, tracked, Pools(connect), chooser, shelf, now_s, lambda: str(uuid.uuid4()))
-    secrets = PoolSecrets(bytes(32))
+    secrets = PoolSecrets(keys)
     controller = Controller("one", tools, chooser, connect, ControllerSettings(), secrets=secrets)
     async with trio.open_nursery() as nursery:
         await nursery.start(controller.run)

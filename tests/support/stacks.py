@@ -19,6 +19,7 @@ from typing import Any
 import trio
 
 from ringstead.api.core.rights import may
+from ringstead_common.cluster_keys import ClusterKeys
 from scheduler.answers.stacks import StackResource, StackSummary
 from scheduler.records import store
 from scheduler.records.applications.stack_source import StackSource
@@ -156,8 +157,10 @@ async def running_stacks(service: CloudService, caller: Caller = MEMBER) -> Asyn
 
 
 @asynccontextmanager
-async def stack_cloud(folder: Path, host_count: int = 1) -> AsyncIterator[Stacks]:
+async def stack_cloud(
+    folder: Path, host_count: int = 1, keys: bytes | ClusterKeys = bytes(32)
+) -> AsyncIterator[Stacks]:
     """With networks and the real rights, but without servers."""
     with model_hosts(host_count) as hosts:
-        async with model_cloud(hosts, folder, may) as cloud, running_stacks(cloud.service) as running:
+        async with model_cloud(hosts, folder, may, keys=keys) as cloud, running_stacks(cloud.service) as running:
             yield running

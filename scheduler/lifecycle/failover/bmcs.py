@@ -72,6 +72,6 @@ def move_bmc(connection: Connection, secrets: PoolSecrets, from_id: str, to_id: 
         return
     if not store.change(connection, BmcRecord, to_id, fence_after_s=bmc.fence_after_s):
         store.add(connection, replace(bmc, id=to_id))
-        secrets.seal_bmc(connection, to_id, secrets.open_bmc(connection, from_id, name))
+        secrets.copy_bmc(connection, from_id, to_id, name)
     store.remove(connection, BmcRecord, from_id)
     secrets.forget_bmc(connection, from_id)

@@ -37,6 +37,7 @@ from scheduler.managed_databases.repositories import AccessKey, bucket_of
 from scheduler.networks.store_relay import store_endpoint
 from scheduler.records import store
 from scheduler.records.applications.databases import DatabaseRecord, DatabaseState
+from scheduler.records.key_marks import accepted_mark
 from scheduler.records.types import ServerRecord
 from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext
@@ -48,8 +49,8 @@ PATIENCE_S: Final = 60.0
 HUNG_S: Final = 10.0
 """A restart resets a guest that does not answer for so long."""
 REVOKE_S_MAX: Final = 5.0
-Grants = dict[tuple[str, str] | None, AccessKey]
-"""The instance's key, by the source that this controller last let it read."""
+Grants = dict[tuple[tuple[str, str] | None, str], AccessKey]
+"""The instance's key, by the source that this controller last let it read, and the mark of the cluster's keys."""
 
 
 async def converge(step: Step, grants: Grants) -> None:
@@ -90,10 +91,11 @@ async def configure(step: Step, grants: Grants) -> str:
     bucket = "" if record.tested_id else bucket_of(record.id)
     needs_source = record.source.view and not record.has_data
     reads = (record.source.bucket, record.source.view) if needs_source else None
-    if reads not in grants:
+    mark = accepted_mark(holder.secrets.keys())  # read first, so that it never names newer keys than the guest gets
+    if (reads, mark) not in grants:
         grants.clear()
-        grants[reads] = await _grant(step, bucket, reads)
-    key = grants[reads]
+        grants[reads, mark] = await _grant(step, bucket, reads)
+    key = grants[reads, mark]
     tls = await _ensure_certificate(step)
     endpoint, settings = await step.read(
         lambda connection: (store_endpoint(connection, holder.secrets, record.subnet_id), _settings(connection, step))
@@ -114,11 +116,18 @@ async def configure(step: Step, grants: Grants) -> str:
         source=_source(record),
     )
     digest = holder.secrets.digest(json.dumps(asdict(wanted), sort_keys=True))
+    if mark:
+        digest = f"{digest}-{mark}"
     if step.status is not None and step.status.digest != digest:
         if reads:
             await step.note(source=replace(record.source, is_sent=True))
         await step.call(replace(wanted, digest=digest))
     return digest
+
+
+def key_mark_in(digest: str) -> str:
+    """Return the mark of the cluster's keys that the configuration with this digest was made from."""
+    return digest.partition("-")[2]
 
 
 async def _grant(step: Step, bucket: str, reads: tuple[str, str] | None) -> AccessKey:

@@ -22,6 +22,7 @@ from scheduler.managed_databases.engine.worker import OnStatus, Worker
 from scheduler.managed_databases.repositories import Repositories
 from scheduler.records import store
 from scheduler.records.applications.databases import DatabaseRecord, RepositoryRecord
+from scheduler.records.key_marks import accepted_mark
 from scheduler.records.secrets import PoolSecrets
 from scheduler.tasks.tools import Tools
 
@@ -77,7 +78,7 @@ class DatabaseRunner:
         await self._runner.run("databases", self._poll, POLL_S)
 
     async def _poll(self) -> None:
-        """Keep the lease, start the missing workers, and wake those whose instance has a new request.
+        """Keep the lease, start the missing workers, and wake those that have a new request or new keys to deliver.
 
         Raises RuntimeError if a worker's last pass has met a defect, so that `status` shows it.
         """
@@ -87,7 +88,9 @@ class DatabaseRunner:
         await self._hold_lease(self.repositories)
         if self._holder is None:
             return
-        for instance_id, revision in revisions.items():
+        key_mark = accepted_mark(self._secrets.keys())
+        for instance_id, requests in revisions.items():
+            revision = (requests, key_mark)
             worker = self._runner.workers.get(instance_id)
             if worker is None:
                 worker = Worker(self._holder, self._lease, instance_id, revision, lambda *news: self.on_status(*news))

@@ -22,7 +22,7 @@ from scheduler.errors import ErrorKind, SchedulerError, ServiceError
 from scheduler.leases.attempts import CAUSE, HELD
 from scheduler.leases.standing import MustBeHeld, NotNow, StandingLease
 from scheduler.managed_databases.engine import backups, parts, restore_tests
-from scheduler.managed_databases.engine.converge import Grants, converge
+from scheduler.managed_databases.engine.converge import Grants, configure, converge, key_mark_in
 from scheduler.managed_databases.engine.copy_limits import ExportWatch
 from scheduler.managed_databases.engine.deletion import delete
 from scheduler.managed_databases.engine.step import LeaseHolder, Step, Waiting, is_final
@@ -38,6 +38,7 @@ from scheduler.records.applications.databases import (
     DatabaseState,
     RangeHole,
 )
+from scheduler.records.key_marks import accepted_mark
 from scheduler.records.types import ServerState
 from scheduler.requests.tasks import WaitForTask
 from scheduler.tasks.periodic import describe
@@ -53,6 +54,7 @@ FIRST_RETRY_S: Final = 0.5
 SILENT_QUESTION_COUNT: Final = 10
 GROW_AT_SHARE: Final = 0.8
 GROW_RETRY_S: Final = 600.0
+KEYS_RETRY_S: Final = 3.0
 BASE_BACKUPS_MAX: Final = 50
 HOLES_MAX: Final = 20
 GIB: Final = 1 << 30
@@ -102,16 +104,18 @@ def report_of(before: DatabaseReport, status: Status | None, error: str, now_s: 
         backup_error=status.backup_error,
         base_backups=tuple(base_backups),
         holes=tuple(holes),
+        key_mark=key_mark_in(status.digest),
     )
 
 
 def _urgent_fields(report: DatabaseReport) -> tuple[object, ...]:
     """Return the fields of a report whose change is stored at once. The others wait for `RECORD_S`."""
-    return report.phase, report.version, report.needs_restart, report.has_root, report.capacity_bytes, report.holes
+    of_engine = report.phase, report.version, report.needs_restart, report.has_root
+    return *of_engine, report.capacity_bytes, report.holes, report.key_mark
 
 
 class Worker:
-    """Makes the passes over one instance. `revision` is a value that changes with every request for the instance."""
+    """Makes the passes over one instance. `revision` is a value that changes whenever there is new work for it."""
 
     def __init__(
         self, holder: LeaseHolder, lease: StandingLease, instance_id: str, revision: object, on_status: OnStatus
@@ -138,7 +142,7 @@ class Worker:
         self._failure_count = 0
 
     def wake_if_changed(self, revision: object) -> None:
-        """End the wait for the next pass if the instance has had a request since the last call."""
+        """End the wait for the next pass if the instance has had a request, or the cluster's keys have changed."""
         if revision != self._revision:
             self._revision = revision
             self._woken.set()
@@ -166,13 +170,15 @@ class Worker:
                     await self._woken.wait()
 
     async def _attempt(self, step: Step, fresh: Status | None) -> Waiting | None:
-        """Make a pass, and return what it waits for. A failed or held instance gets none.
+        """Make a pass, and return what it waits for. A failed instance gets none, and a held one only new keys.
 
         If controllers keep dying in this instance's passes, hold it instead. Any new request ends the hold.
         """
         record = step.record
-        if record.state is DatabaseState.ERROR or is_held(record):
+        if record.state is DatabaseState.ERROR:
             return None
+        if is_held(record):
+            return await self._pass_while_held(step)
         try:
             async with self._lease.step(self._id, str(record.generation)):
                 return await self._pass(step, fresh)
@@ -183,6 +189,32 @@ class Worker:
         else:
             await step.record_progress(fault=f"{HELD}. Restart the instance to go on, or delete it")
         return None
+
+    async def _pass_while_held(self, step: Step) -> Waiting | None:
+        """Do nothing for a held instance but give its guest new keys, so that it can go on archiving.
+
+        If controllers die in that too, it is given up for these keys.
+        """
+        record = step.record
+        mark = accepted_mark(self._holder.secrets.keys())
+        if not (mark and record.has_data) or mark in (record.report.key_mark, record.report.held_key_mark):
+            return None
+        try:
+            async with self._lease.step(self._id, f"{record.generation} {mark}"):
+                await self._observe(step, None)
+                return await self._give_keys(step)
+        except MustBeHeld:
+            await step.note(report=replace(record.report, held_key_mark=mark))
+            return None
+
+    async def _give_keys(self, step: Step) -> Waiting | None:
+        """Configure a guest that has earlier keys, although the instance can't converge. Returns a pause if it has such."""
+        mark = accepted_mark(self._holder.secrets.keys())
+        if step.status is None or key_mark_in(step.status.digest) == mark:
+            return None
+        with suppress(ServiceError):
+            await configure(step, self._grants)
+        return Waiting("", pause_s=KEYS_RETRY_S)
 
     async def _pass(self, step: Step, fresh: Status | None) -> Waiting | None:
         """Observe the guest, do the upkeep, and carry the instance's change forward.
@@ -211,6 +243,8 @@ class Worker:
             if not is_settled:
                 return await self._fail(step, error)
             log.info("a database instance differs from its record", instance=self._id, reason=describe(error))
+            if waiting_for_keys := await self._give_keys(step):
+                return waiting_for_keys
         return Waiting("") if is_backing_up else None
 
     async def _change(self, step: Step, is_settled: bool) -> None:

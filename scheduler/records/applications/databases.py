@@ -68,6 +68,9 @@ class DatabaseReport(JsonFields):
     at_s       when the controller last asked
     phase      a value of `guest_protocol.Phase`; empty if the guest did not answer, and `error` says why
     since_s    when the controller first saw this phase
+
+    `key_mark` is the `accepted_mark` of the cluster keys in the guest's configuration. `held_key_mark` is that of the
+    keys which a held instance does not get, because controllers have died in that too.
     """
 
     at_s: float = 0.0
@@ -85,6 +88,8 @@ class DatabaseReport(JsonFields):
     backup_error: str = ""
     base_backups: tuple[BaseBackup, ...] = ()
     holes: tuple[RangeHole, ...] = ()
+    key_mark: str = field(default="", metadata=OMIT_DEFAULT)
+    held_key_mark: str = field(default="", metadata=OMIT_DEFAULT)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

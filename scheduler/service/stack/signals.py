@@ -39,8 +39,12 @@ async def signal_resource(request: SignalStackResource, context: Context) -> Non
 @handles(SignalWithSecret)
 async def signal_with_secret(request: SignalWithSecret, context: Context) -> None:
     """Deliver a signal that has come to a resource's signal URL. The URL's secret stands in for a user's rights."""
-    signals.check_secret(context.secrets, request.resource_id, request.secret)
-    await context.request(lambda transaction: signals.deliver_to(transaction, None, request.resource_id, request.body))
+
+    def signal(transaction: TransactionContext) -> None:
+        signals.deliver_to(transaction, None, request.resource_id, request.body, secret=request.secret)
+
+    signals.check_plausible(context.secrets, request.resource_id, request.secret)
+    await context.request(signal)
     context.service.stacks.wake()
 
 

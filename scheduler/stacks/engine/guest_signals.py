@@ -50,10 +50,10 @@ async def _deliver(tools: Tools, secrets: PoolSecrets, signal: GuestSignal) -> S
             raise RequestError("only a wait condition handle takes signals here; use the API's URL")
         transaction = TransactionContext(connection, tools.now_s(), tools.new_id, secrets=secrets)
         body = {**_parse(signal.body), DELIVERY: signal.id}
-        return signals.deliver_to(transaction, None, signal.resource_id, body)
+        return signals.deliver_to(transaction, None, signal.resource_id, body, secret=signal.secret)
 
     try:
-        signals.check_secret(secrets, signal.resource_id, signal.secret)
+        signals.check_plausible(secrets, signal.resource_id, signal.secret)
         return SignalAnswer(HTTPStatus.OK, await tools.database.transact(deliver))
     except store.NoSuchRecord:
         return SignalAnswer(HTTPStatus.NOT_FOUND, "the handle does not exist, or its URL is wrong")

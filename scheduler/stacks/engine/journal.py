@@ -35,8 +35,10 @@ from scheduler.records.applications.stacks import (
     StackRecord,
     StackResourceRecord,
 )
+from scheduler.records.key_marks import present_mark
 from scheduler.stacks.engine import events
 from scheduler.stacks.engine.footprint import SLACK, Footprint
+from scheduler.stacks.engine.secret_ages import marks_after
 from scheduler.stacks.hot.pacing import Compute, paced
 from scheduler.stacks.redaction import plain
 from scheduler.stacks.resource_type import ResourceFailed
@@ -126,7 +128,11 @@ class Journal:
 
     def set_state(self, node: Node, **changes: Any) -> None:
         """Change fields of a node's sealed state."""
-        node.state = replace(node.state, **changes)
+        before = node.state
+        node.state = replace(before, **changes)
+        has_new_values = "properties" in changes or "attributes" in changes
+        if has_new_values and (mark := present_mark(self._tree.secrets.keys())):
+            node.state = replace(node.state, key_marks=marks_after(node.record.kind, before, node.state, mark))
         self._pending_batch().states[node.id] = node.state
         self._batch.columns.setdefault(node.id, {})
 
@@ -195,12 +201,12 @@ class Journal:
         for node_id, state in paced(batch.states.items()):
             if node_id not in batch.sealed:
                 place = state_place(node_id)
-                batch.sealed[node_id] = self._sealer.seal(place, vars(state), shares_texts=self._shares_texts)
+                batch.sealed[node_id] = self._sealer.seal(place, state.as_stored(), shares_texts=self._shares_texts)
         if not self._may_grow:
             return
         if self._unmeasured is not None:
             for node_id, state in paced(self._unmeasured.items()):
-                self._footprint.set(node_id, *self._sealer.measure(vars(state), shares_texts=self._shares_texts))
+                self._footprint.set(node_id, *self._sealer.measure(state.as_stored(), shares_texts=self._shares_texts))
             self._footprint.begin()
             self._unmeasured = None
         before = self._footprint.total

@@ -27,10 +27,11 @@ from scheduler.records.applications.stacks import (
     StackResourceRecord,
 )
 from scheduler.records.secrets import PoolSecrets
+from scheduler.stacks import signal_secrets
 from scheduler.stacks.engine import events
 from scheduler.stacks.hot.schema import Schema, Values
 from scheduler.stacks.redaction import without_secrets
-from scheduler.stacks.state import Tree, known_reference_digests, merge_data, signal_secret
+from scheduler.stacks.state import Node, Tree, known_reference_digests, merge_data
 from scheduler.transactions.operations import TransactionContext
 from scheduler.transactions.size_guard import is_full
 
@@ -53,24 +54,31 @@ def deliver(transaction: TransactionContext, project: str, url: str, body: Value
         return deliver_to(transaction, project, resource_id, body)
     if found := _WITH_SECRET.search(path):
         assert transaction.secrets is not None
-        check_secret(transaction.secrets, found[1], found[2])
-        return deliver_to(transaction, project, found[1], body)
+        check_plausible(transaction.secrets, found[1], found[2])
+        return deliver_to(transaction, project, found[1], body, secret=found[2])
     raise store.NoSuchRecord(_UNKNOWN)
 
 
-def check_secret(secrets: PoolSecrets, resource_id: str, secret: str) -> None:
-    """Raise NoSuchRecord unless this is the secret of the resource's signal URL.
+def check_plausible(secrets: PoolSecrets, resource_id: str, secret: str) -> None:
+    """Raise NoSuchRecord for a secret that can't be that of the resource's signal URL. `deliver_to` checks the others.
 
     It needs no transaction, so a stranger's requests cost the database nothing.
     """
-    if not (secret.isascii() and hmac.compare_digest(secret, signal_secret(secrets, resource_id))):
+    if not signal_secrets.is_plausible(secrets, resource_id, secret):
         raise store.NoSuchRecord(_UNKNOWN)
 
 
-def deliver_to(transaction: TransactionContext, project: str | None, resource_id: str, body: Values) -> str:
-    """Signal the resource with this id, and return the event's text. A `project` of None is any. Raises SchedulerError."""
+def deliver_to(
+    transaction: TransactionContext, project: str | None, resource_id: str, body: Values, *, secret: str | None = None
+) -> str:
+    """Signal the resource with this id, and return the event's text. Raises SchedulerError.
+
+    A `project` of None is any. A `secret` must be that of the resource's signal URL.
+    """
     target = SignalledResource(transaction, project, resource_id)
     node = target.node
+    if secret is not None and not _is_own_secret(node, secret):
+        raise store.NoSuchRecord(_UNKNOWN)
     if node.state.phase != "created" or node.state.external_id:
         state = "external" if node.state.external_id else f"{node.record.action}_{node.record.status}"
         raise RequestError(f"resource {node.name} is {state}, and takes no signals")
@@ -79,6 +87,11 @@ def deliver_to(transaction: TransactionContext, project: str | None, resource_id
     text = without_secrets(node.type.signal(target, body), node.state.properties, node.state.secret)
     target.commit(text)
     return text
+
+
+def _is_own_secret(node: Node, secret: str) -> bool:
+    own = node.signal_secret
+    return bool(own) and secret.isascii() and hmac.compare_digest(secret, own)
 
 
 def clear_hooks(transaction: TransactionContext, project: str, resource_id: str, hooks: object) -> None:

@@ -10,6 +10,8 @@ from sqlalchemy import Connection
 
 from scheduler.networks.guest_services import read_settings
 from scheduler.networks.operations.fabric import cluster_fabric, is_libvirt_only
+from scheduler.records.key_marks import present_mark
+from scheduler.stacks import signal_secrets
 from scheduler.stacks.engine.members import read_members
 from scheduler.stacks.engine.run import Run
 from scheduler.stacks.engine.signals import by_reference
@@ -50,6 +52,17 @@ class RunningStep(RecordedResource):
     async def read_members(self, names: Collection[str] | None = None) -> Mapping[str, MemberState]:
         """Read the health and zones of this group's members from the cloud: those with these names, or all."""
         return await read_members(self.tree, self.id, self.ask, names)
+
+    def signal_url(self) -> str:
+        """Return the resource's signal URL. It has the recorded secret, or else a new one."""
+        secret = self.node.signal_secret or self._new_signal_secret()
+        return f"{self.tree.stack.api_url}/signal/{self.node.id}/{secret}"
+
+    def _new_signal_secret(self) -> str:
+        secrets = self.tree.secrets
+        if self.run.tools.has_format_5() or present_mark(secrets.keys()):
+            return signal_secrets.random_secret(secrets, self.node.id, self.random_bytes)
+        return signal_secrets.derived_secret(secrets, self.node.id)
 
     def now_s(self) -> float:
         return self.run.tools.now_s()

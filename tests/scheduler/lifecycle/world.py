@@ -39,6 +39,7 @@ from scheduler.testing.claims_memory import MemoryClaims
 from scheduler.testing.hypervisor_memory import MemoryHypervisor, no_fault
 from scheduler.testing.pool_memory import MemoryPool
 from scheduler.transactions.operations import TransactionContext
+from tests.support.rotating_keys import RotatingKeys
 
 T = TypeVar("T")
 Step = Callable[[str, str, str], Awaitable[None]]
@@ -133,6 +134,7 @@ class World:
     numbers: itertools.count[int] = field(default_factory=itertools.count)
     ids: dict[str, str] = field(default_factory=dict)
     left: list[str] = field(default_factory=list)
+    keys: RotatingKeys = field(default_factory=lambda: RotatingKeys(bytes(32)))
 
     def __post_init__(self) -> None:
         for zone in range(1, self.zones + 1):
@@ -217,7 +219,7 @@ class World:
 
     def service(self, controller: Controller, may: May = lambda caller, action, resource: True) -> CloudService:
         """The cloud's API over a controller; whatever is asked is allowed, unless `may` says otherwise."""
-        return CloudService(controller, self.shelf, PoolSecrets(bytes(32)), self._connect, may)
+        return CloudService(controller, self.shelf, PoolSecrets(self.keys), self._connect, may)
 
     def _connect(self, record: PoolRecord, password: str) -> MemoryHypervisor:
         """To the pool that the record's URL names."""

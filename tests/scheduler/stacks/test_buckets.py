@@ -23,6 +23,7 @@ from scheduler.requests.stack_plans import PlanStack, PlanStackDeletion
 from scheduler.requests.stacks import SuspendStack
 from scheduler.service.service import Caller
 from tests.proxy.store.records.site import C, full, site_of
+from tests.support.rotating_keys import RotatingKeys
 from tests.support.stacks import source_of, stack_cloud
 
 pytestmark = pytest.mark.slow
@@ -48,19 +49,19 @@ EVERYTHING = {
 }
 
 
-def service_of(store, audit: list) -> StoreBuckets:
+def service_of(store, audit: list, keys=KEY) -> StoreBuckets:
     """It does not wait for the caches of proxies."""
-    service = StoreBuckets(store, KEY, pytest.fail, audit.append)
-    service.apis = Apis(store, KEY, S3Settings(settle_s=0), "https://{}:9000".format, audit.append)
+    service = StoreBuckets(store, keys, pytest.fail, audit.append)
+    service.apis = Apis(store, keys, S3Settings(settle_s=0), "https://{}:9000".format, audit.append)
     return service
 
 
 @asynccontextmanager
-async def cloud(folder):
+async def cloud(folder, keys=KEY):
     """The stacks, the store and the audit log."""
     async with site_of() as site, stack_cloud(folder) as stacks:
         store, audit = await site.proxy(), []
-        object.__setattr__(stacks.service.tools, "buckets", service_of(store, audit))
+        object.__setattr__(stacks.service.tools, "buckets", service_of(store, audit, keys))
         yield stacks, store, audit
 
 
@@ -101,6 +102,19 @@ async def test_settings_are_set_repaired_and_removed(tmp_path):
         await stacks.delete("s")
         assert {(each.user, each.status) for each in audit} == {("demo:alice", 200)}
         assert (audit[0].action, audit[-1].action) == ("S3 CreateBucket", "S3 DeleteBucket")
+
+
+async def test_a_rotation_shows_no_drift_and_hides_none(tmp_path):
+    """The saved digests are of two generations after the update."""
+    async with cloud(tmp_path, keys := RotatingKeys(KEY)) as (stacks, store, _):
+        await stacks.create("s", bucket(**EVERYTHING))
+        keys.rotate(now=True)
+        await stacks.check("s")
+        await stacks.update("s", bucket(**EVERYTHING | {"tags": {"cost": 8}}))
+        keys.rotate(now=True)
+        await stacks.check("s")
+        await store.update_container(*DATA, {"sys:cors": ""})
+        assert "cors" in (await stacks.check("s", "CHECK_FAILED")).reason
 
 
 async def test_a_bucket_of_the_same_name_is_left_alone(tmp_path):

@@ -163,7 +163,7 @@ async def _find(resource: Resource) -> BucketDetails | None:
     Once the resource has saved its bucket's name, only a bucket with the resource's own mark counts.
     """
     with ignoring(ErrorKind.NOT_FOUND, ErrorKind.INVALID):
-        hostname = urlsplit(resource.signal_url()).hostname or ""
+        hostname = urlsplit(resource.service_url).hostname or ""
         details = await resource.ask(ShowBucket(_name(resource), resource.project, hostname))
         if details.mark == resource.id or "name" not in resource.data:
             return details

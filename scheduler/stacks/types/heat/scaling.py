@@ -300,6 +300,7 @@ class ScalingPolicy(ResourceType):
         "signal_url": "The same URL.",
     }
     secret_attributes = tuple(attributes)
+    signal_url_attribute = "signal_url"
 
     def validate(self, properties: Values) -> None:
         """Check that only a percentage has a minimal step or a fraction. Raises BadProperty."""

@@ -48,6 +48,7 @@ class WaitConditionHandle(ResourceType):
         "signal": "JSON with the URL as `alarm_url`.",
     }
     secret_attributes = tuple(attributes)
+    signal_url_attribute = "endpoint"
     has_large_data = True
 
     async def create(self, step: Step) -> Outcome:

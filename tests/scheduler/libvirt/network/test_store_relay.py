@@ -123,7 +123,7 @@ async def test_another_nodes_proxy_takes_over(hosts: NetworkHosts, tmp_path: Pat
         return Response(200, [], b"everything")
 
     node = hosts.outsider("node", f"{NODE}/16")
-    own_tls = https_only(*server_certificate(bytes(32), NODE))
+    own_tls = https_only(*server_certificate(KeySet.of(bytes(32)), NODE))
     servers = {8080: HttpServer(everything), 8081: HttpServer(everything, tls=own_tls, relay=store_relay(KEY, s3))}
     for number, server in servers.items():
         listener = node.socket(socket.AF_INET, socket.SOCK_STREAM)
