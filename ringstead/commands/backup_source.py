@@ -69,46 +69,62 @@ def source_options(command: Callable[..., None]) -> Callable[..., None]:
 @contextmanager
 def open_backup(source: BackupSource) -> Iterator[Backup]:
     """Fetch, authenticate and read a backup. Its database is a temporary file. Raises RingsteadError."""
+    with open_backup_with_key(source) as (backup, _):
+        yield backup
+
+
+@contextmanager
+def open_backup_with_key(source: BackupSource) -> Iterator[tuple[Backup, RecoveryKey | None]]:
+    """Do as `open_backup`, and also yield the recovery key that has opened it; None for a plain backup."""
     with tempfile.TemporaryDirectory(prefix="ringstead-restore-") as name:
         try:
-            backup = _read(source, Path(name))
+            opened = _read(source, Path(name))
         except OSError as error:
             reason = error.strerror or error
             raise RingsteadError(
                 f"the backup can't be unpacked in {name}: {reason}; TMPDIR names another folder"
             ) from error
-        yield backup
+        yield opened
 
 
 def read_recovery_key(file: str | None, wanted_id: str = "") -> RecoveryKey:
     """Read the recovery key from this file, the environment or a prompt. Raises UsageError."""
+    if file is not None:
+        return recovery_key_in(file, "--recovery-key-file")
+    if text := os.environ.get(KEY_VARIABLE, "").strip():
+        return _parsed_key(text)
+    if not sys.stdin.isatty():
+        raise UsageError(f"this needs the recovery key: give --recovery-key-file, or set {KEY_VARIABLE}")
+    return prompt_for_recovery_key(wanted_id)
+
+
+def prompt_for_recovery_key(wanted_id: str) -> RecoveryKey:
+    """Ask for a recovery key at the terminal. Raises UsageError."""
+    return _parsed_key(click.prompt(f"Recovery key {wanted_id}".strip(), hide_input=True, err=True))
+
+
+def _parsed_key(text: str) -> RecoveryKey:
     from proxy.store.encryption.recovery_key import BadRecoveryKey, RecoveryKey
 
-    text = os.environ.get(KEY_VARIABLE, "").strip()
-    if file is not None:
-        text = _key_text(file)
-    elif not text:
-        if not sys.stdin.isatty():
-            raise UsageError(f"this needs the recovery key: give --recovery-key-file, or set {KEY_VARIABLE}")
-        text = click.prompt(f"Recovery key {wanted_id}".strip(), hide_input=True, err=True)
     try:
         return RecoveryKey.parse(text)
     except BadRecoveryKey as error:
         raise UsageError(str(error)) from None
 
 
-def _key_text(file: str) -> str:
-    """Return the content of the recovery key's file. The UsageError for an unreadable one does not repeat its name."""
+def recovery_key_in(file: str, option: str) -> RecoveryKey:
+    """Read the recovery key in the file that this option names. Raises UsageError, which does not repeat the name."""
     from ringstead_common.text import plain_utf8
 
     try:
         with click.open_file(file, "rb") as opened:
-            return plain_utf8(opened.read(_KEY_FILE_BYTES_MAX)).decode(errors="replace")
+            text = plain_utf8(opened.read(_KEY_FILE_BYTES_MAX)).decode(errors="replace")
     except OSError as error:  # the name may be the key itself
-        raise UsageError(f"--recovery-key-file: {error.strerror}; it takes a file that holds the key") from None
+        raise UsageError(f"{option}: {error.strerror}; it takes a file that holds the key") from None
+    return _parsed_key(text)
 
 
-def _read(source: BackupSource, scratch: Path) -> Backup:
+def _read(source: BackupSource, scratch: Path) -> tuple[Backup, RecoveryKey | None]:
     """Fetch and read a backup, decrypting it if it is encrypted. Its files go into `scratch`."""
     from ringstead.control_data import archive, sealed_archive
     from ringstead.control_data.destinations import StoredBackup
@@ -126,14 +142,14 @@ def _read(source: BackupSource, scratch: Path) -> Backup:
                     f"leave out --recovery-key-file and unset {KEY_VARIABLE}"
                 )
             file.seek(0)
-            return archive.read(file, scratch)
+            return archive.read(file, scratch), None
         key = read_recovery_key(source.recovery_key_file, header.recovery_id)
         if key.id != header.recovery_id:
             raise UsageError(f"this backup needs the recovery key with the id {header.recovery_id}, not {key.id}")
         with tempfile.TemporaryFile(dir=scratch) as plain:
             plain.writelines(sealed_archive.unseal(file, header.file_key(key)))
             plain.seek(0)
-            return archive.read(plain, scratch)
+            return archive.read(plain, scratch), key
 
 
 def _fetch(source: BackupSource, scratch: Path) -> Path:

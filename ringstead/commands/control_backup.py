@@ -171,18 +171,21 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
     """Return the steps that restore `parts` of a backup, and why the store's records have to wait, if they do."""
     from ringstead.commands.access import open_store, run_command
     from ringstead.control_data import restore as plans
-    from ringstead.control_data.backup import normal
+    from ringstead.control_data.backup import normal, saved_generations
     from ringstead.control_data.bucket_records import BUCKET_KINDS
+    from ringstead.control_data.key_deposits import missing_ids, read_deposits
     from ringstead.control_data.node_restore import makers_host_steps
-    from ringstead.control_data.store_records import read_records
+    from ringstead.control_data.store_records import KEYRING, read_records
     from ringstead.one_machine.copies import holds_copy
     from ringstead.one_machine.layout import DataDirectory
+    from ringstead.settings.cluster_key import load_key_generations
     from ringstead.settings.config import ControllerConfig, ProxyConfig
     from ringstead.settings.master_keys import MasterKeyFile
 
     proxy = plans.settings_after(backup, ProxyConfig, normal(proxy_file))
     plans.check_cluster(backup, normal(proxy.cluster_key_file))
-    steps = []
+    key_steps = plans.key_steps(backup, normal(proxy.cluster_key_file))
+    steps = [*key_steps]
     if "scheduler" in parts and backup.scheduler:
         path = backup.places.controller_file or proxy_file.with_name("controller.toml")
         if path.exists() or (backup.places.controller_file and proxy.node == backup.node):
@@ -211,8 +214,17 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
         return steps, "they are kept in the object store"
 
     async def compare() -> list[Step]:
+        generations = load_key_generations(proxy.cluster_key_file).merged(saved_generations(backup))
         async with open_store(proxy) as store:
-            return plans.record_steps(saved, await read_records(store), MasterKeyFile(proxy).load, overwrite=overwrite)
+            if missing := missing_ids(await read_deposits(store), generations):
+                raise UsageError(
+                    f"the disks need the cluster key {', '.join(missing)}, which this backup lacks; "
+                    "run `ringstead finish-restore`"
+                )
+            present = await read_records(store)
+        if key_steps:  # the keyrings can't be compared before those steps, and merging them loses nothing
+            present = [one for one in present if one.kind != KEYRING]
+        return plans.record_steps(saved, present, MasterKeyFile(proxy).load, overwrite=overwrite)
 
     try:
         return steps + run_command(compare), ""

@@ -62,9 +62,14 @@ class Deposit:
         """Return these generations with the deposited ones. Raises RingsteadError."""
         try:
             plain = key.unseal(base64.b64decode(self.sealed), _PURPOSE)
-            return generations.merged(Generations.of(json.loads(plain)))
+            merged = generations.merged(Generations.of(json.loads(plain)))
         except (Undecryptable, ValueError) as error:
             raise RingsteadError(f"the cluster keys on the disks can't be used: {error}") from error
+        if missing_ids([self], merged):
+            raise RingsteadError(
+                "the cluster keys on the disks are incomplete; use a backup from after the last rotation"
+            )
+        return merged
 
 
 async def deposit_keys(store: ObjectStore, generations: Generations) -> bool:

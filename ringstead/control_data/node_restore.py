@@ -10,6 +10,7 @@ the old paths: their copies of disks on the ring have no vote until they are rep
 
 Invariants:
 - A folder that holds anything is never formatted, and one whose disk is not mounted is not taken for a blank disk.
+- The node gets a new key of its own. The backup's list of nodes is there before that key is made, which opens the list.
 - A blank device counts as a replacement. Nothing is concluded from its emptiness until the operator accepts the loss.
 - No controller starts with an empty database, or puts the backup's in the place of a copy that survived in the store.
   They all stand by, and `ringstead finish-restore` decides.
@@ -28,7 +29,7 @@ from ring.moves import moving_dir
 from ringstead.control_data.archive import Backup, SavedFile
 from ringstead.control_data.backup import normal
 from ringstead.control_data.replication import Marker, marker_path, write_marker
-from ringstead.control_data.restore import ADD, KEEP, Step, check_cluster, scheduler_step, write_file
+from ringstead.control_data.restore import ADD, KEEP, Step, check_cluster, key_steps, scheduler_step, write_file
 from ringstead.control_data.saved_nodes import SavedNode, members_of, saved_node
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path
 from ringstead.errors import UsageError
@@ -46,7 +47,7 @@ from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.identity import is_vacant
 
 FORMAT: Final = "format"
-_SHARED: Final = ("cluster.key", "master.keys", "hosts.toml", "cluster-address", "cluster.ring")
+_SHARED: Final = ("cluster.key", "master.keys", "hosts.toml", "cluster-address", "cluster.ring", "tls/nodes.json")
 """The files of the state folder that are the same on all nodes."""
 _STORAGE_MODE: Final = 0o2770
 
@@ -72,7 +73,7 @@ def node_steps(
     check_cluster(backup, node.directory.key_file)
     for name in paths:
         node.member.disks_named(name)
-    steps = []
+    steps = key_steps(backup, node.directory.key_file)
     if files := [one for one in _files(backup, saved, node) if not one.path.exists()]:
         steps.append(Step(ADD, f"keys and rings in {node.directory.path}", partial(_write_state, node, files)))
     steps += _disk_steps(saved, node, paths, allow_folders)
@@ -115,6 +116,7 @@ def _write_state(node: Node, files: list[SavedFile]) -> None:
         folder.mkdir(parents=True, exist_ok=True, mode=0o750)
     directory.run_dir.mkdir(exist_ok=True, mode=0o700)
     if not directory.member_file.exists():
+        node.tls.identity.unlink(missing_ok=True)  # that of whatever node this machine was before
         node.write_member()
     for file in files:
         write_file(file)

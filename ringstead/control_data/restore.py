@@ -9,6 +9,7 @@ Invariants:
 - Nothing is deleted, and a backup of another cluster changes nothing.
 - Destructive tasks that were open at the time of the backup are held for the operator.
 - Keys, rings, storage policies and the list of nodes are never replaced: objects written since depend on the present ones.
+- Whatever part is restored, the backup's generations of the cluster key are added first.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ import json
 import os
 import shutil
 import tempfile
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import chdir, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -42,11 +43,14 @@ from ringstead.control_data.store_records import (
     with_saved_policies,
 )
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from ringstead.node.keys.files import KeyFiles
+from ringstead.node.launch import as_owner_of
 from ringstead.one_machine.home import HOME_NAME
 from ringstead.processes.control import ask, control_path
-from ringstead.settings.cluster_key import load_key_generations
+from ringstead.settings.cluster_key import key_file_text, load_key_generations, write_private
 from ringstead.settings.config import ControllerConfig, ServiceConfig
 from ringstead.settings.config_file import load, parse
+from ringstead.settings.key_generations import Generations
 from ringstead_common.text import text_of
 
 C = TypeVar("C", bound=ServiceConfig)
@@ -89,6 +93,37 @@ def check_cluster(backup: Backup, key_file: Path) -> None:
     """Check that an existing key file is of the backup's cluster. Raises UsageError."""
     if key_file.exists() and saved_generations(backup).first.key != load_key_generations(key_file).first.key:
         raise UsageError(f"{key_file} is not the key of the backup's cluster; restore into an empty folder")
+
+
+def key_steps(backup: Backup, key_file: Path) -> list[Step]:
+    """The step for an existing key file that is behind the backup's. Call `check_cluster` first. Raises RingsteadError."""
+    if not key_file.exists():
+        return []
+    saved, present = saved_generations(backup), load_key_generations(key_file)
+    if present.merged(saved) == present:
+        return []
+    return [Step(ADD, f"later cluster keys to {key_file}", partial(add_generations, key_file, saved))]
+
+
+def add_generations(key_file: Path, generations: Generations) -> None:
+    """Merge generations into a key file. Raises RingsteadError."""
+    key_file = normal(key_file)
+    files = KeyFiles(key_file)
+    try:
+        with as_key_owner(key_file):
+            if files.tls.identity.exists() and key_file.with_name("node.json").exists():
+                files.add_generations(generations)
+            else:  # no agent runs here, and the list of nodes may be yet to be restored
+                write_private(key_file, key_file_text(load_key_generations(key_file).merged(generations)))
+    except OSError as error:
+        raise RingsteadError(f"{key_file}: {error.strerror}") from error
+
+
+@contextmanager
+def as_key_owner(key_file: Path) -> Iterator[None]:
+    """Run a block so that the services can read what it writes. The working directory is the same afterwards."""
+    with chdir(Path.cwd()), as_owner_of(key_file):
+        yield
 
 
 def file_steps(backup: Backup, *, overwrite: bool) -> list[Step]:

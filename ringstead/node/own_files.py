@@ -24,6 +24,7 @@ from ringstead.node.controllers import assignment
 from ringstead.node.kept_disks import read_kept
 from ringstead.node.record import Member
 from ringstead.node.state import Node
+from ringstead.settings.wire_tls import TlsFiles
 
 if TYPE_CHECKING:
     from cattrs import Converter
@@ -125,7 +126,7 @@ def describe(node: Node) -> OwnFiles:
 
 def without_identity(paths: Iterable[Path], key_files: Iterable[Path]) -> list[Path]:
     """Return the files that exist, sorted, but not the node's own key beside one of these cluster keys. Raises OSError."""
-    identities = [path for key_file in key_files if (path := key_file.with_name("identity.pem")).exists()]
+    identities = [path for key_file in key_files if (path := TlsFiles(key_file).identity).exists()]
     files = sorted({path for path in paths if path.is_file()})
     return [path for path in files if not any(map(path.samefile, identities))]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -9,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from ringstead.control_data import archive
+from ringstead.settings.cluster_key import load_key_generations
 from storage_node.device.device import Device
-from tests.nodes.checker import Checker
-from tests.nodes.site import QUICK, Host, Site, open_site
+from tests.nodes.checker import BUCKET, Checker
+from tests.nodes.site import QUICK, Host, Site, open_site, until
 from tests.support.sizes import full_size_only
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, full_size_only, pytest.mark.timeout(1800)]
@@ -117,3 +119,48 @@ def test_a_backup_of_an_earlier_release_serves_all_machines(tmp_path: Path) -> N
         assert "take over" not in two.run("finish-restore", file)
         one.until_well()
         Checker(site.client, one.credentials(), [one.endpoint]).store_first()
+
+
+def test_a_backup_from_before_a_rotation_opens_the_surviving_disks(tmp_path: Path) -> None:
+    """All system disks are lost. The recovery key brings the new cluster key back, and no node needs to be admitted."""
+    with open_site(tmp_path, 3) as site:
+        (one, two, three), checker, file = site.hosts, form(site), tmp_path / "backup"
+        (paper := tmp_path / "paper").write_text(re.search(r"RK1\S+", one.run("key", "recovery", "create"))[0])
+        one.run("backup", "cluster", file, "--encrypt")
+        one.run("key", "cluster", "rotate", "--now", "--yes")
+        keys = load_key_generations(one.state / "cluster.key").key_set()
+        add_flavor(one, "later")
+        secret = {"Bucket": BUCKET, "Key": "secret"}
+        checker.call(one.endpoint, lambda s3: s3.put_object(**secret, Body=b"later", ServerSideEncryption="AES256"))
+        for host in site.hosts:
+            host.run("node", "stop")
+        for host in site.hosts:
+            lose_system(host)
+
+        source = (file, "--recovery-key-file", paper, "--yes")
+        for host in site.hosts:
+            assert "node admit" not in host.run("node", "restore", *source)
+        said = one.run("finish-restore", *source)
+        assert "lacks 1 later cluster key" in said
+        assert "the copy that has survived in the store" in said
+        assert "key cluster rotate" in said.splitlines()[-1]
+        for host in site.hosts:
+            assert load_key_generations(host.state / "cluster.key").key_set() == keys
+        assert "later" in two.run("flavor", "list")
+        assert checker.call(three.endpoint, lambda s3: s3.get_object(**secret)["Body"].read()) == b"later"
+
+
+def test_a_node_that_is_restored_beside_living_ones_waits_to_be_admitted(tmp_path: Path) -> None:
+    """The backup has no node's own key, and the printed command lets the new one in."""
+    with open_site(tmp_path, 3) as site:
+        (one, _, three), checker, file = site.hosts, form(site), tmp_path / "backup"
+        three.run("backup", "cluster", file)
+        identity = (three.state / "identity.pem").read_bytes()
+        assert not [each.path for each in archive.loads(file.read_bytes()).files if identity in each.data]
+        lose_system(three)
+        said = three.run("node", "restore", file, "--yes")
+        assert "finish-restore" not in said
+        one.run(*re.search(r"ringstead (node admit [^\s`]+ [^\s`]+)", said)[1].split())
+        one.until_well()
+        until(lambda: "admin" in three.run("user", "list", code=None))
+        checker.verify(one.endpoint)

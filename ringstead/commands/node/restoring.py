@@ -14,6 +14,7 @@ from ringstead.commands.control_backup import backup_title
 from ringstead.commands.node.running import start_and_say
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import launch
+from ringstead.node.keys.standing import unlisted_file
 from ringstead.node.location import node_file
 from ringstead.node.record import Member, canonical
 from ringstead.node.run import has_address
@@ -46,6 +47,8 @@ def restore(
 
     Run it on each machine after all were lost, and then `ringstead finish-restore` on one. The backup may be from any
     node. Blank disks are formatted, and disks that have survived keep their data. It can be repeated.
+
+    The node gets a new key of its own. If other nodes have survived, one of them must admit it.
     """
     from ringstead.control_data import node_restore
     from ringstead.control_data.restore import KEEP
@@ -77,7 +80,10 @@ def restore(
         click.echo(f"{node.member} is restored; `ringstead node start` or `ringstead node run` starts it.")
     else:
         start_and_say(Node.load(file))
-    click.echo("When all machines are restored, run `ringstead finish-restore` on one, with the same backup.")
+    if not unlisted_file(
+        node.directory.key_file
+    ).exists():  # otherwise the cluster lives, and the start has said what to do
+        click.echo("When all machines are restored, run `ringstead finish-restore` on one, with the same backup.")
 
 
 def _named_path(text: str) -> tuple[str, Path]:

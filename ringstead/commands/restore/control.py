@@ -19,7 +19,7 @@ from proxy.monitoring.health.asking import ask_statistics
 from proxy.store.replicas import loss
 from proxy.store.store import ObjectStore
 from ringstead.commands.output import count_text
-from ringstead.commands.restore.run import Run
+from ringstead.commands.restore.run import SEE_STATUS, Run
 from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import BUCKETS
 from ringstead.control_data.replication import read_marker
@@ -39,7 +39,6 @@ PROMOTE_S_MAX: Final = 600.0
 """One attempt may fetch the whole database."""
 CHOICE_S_MAX: Final = 30.0
 """How long this node may take to get a controller, once the list of nodes is back."""
-_SEE_STATUS: Final = "see `ringstead status`"
 
 
 async def await_devices(run: Run, store: ObjectStore) -> None:
@@ -70,7 +69,7 @@ async def accept_loss(run: Run, store: ObjectStore) -> None:
         await loss.accept_loss(cluster, fillings)
         return ""
 
-    await run.wait(accept, _SEE_STATUS)  # connections may have ended during the question
+    await run.wait(accept, SEE_STATUS)  # connections may have ended during the question
     click.echo(f"The loss of {count_text(len(fillings), 'disk')} is accepted.")
 
 
@@ -82,7 +81,7 @@ async def present_records(run: Run, store: ObjectStore) -> list[SavedRecord]:
         found[:] = await read_records(store)
         return ""
 
-    await run.wait(read, _SEE_STATUS)
+    await run.wait(read, SEE_STATUS)
     return found
 
 
@@ -110,7 +109,7 @@ async def write_records(run: Run, store: ObjectStore, records: Sequence[SavedRec
             left.pop()
         return ""
 
-    await run.wait(write, _SEE_STATUS)
+    await run.wait(write, SEE_STATUS)
 
 
 async def activate_controller(run: Run, store: ObjectStore, proxy: ProxyConfig) -> None:

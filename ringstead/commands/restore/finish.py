@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.backup_source import BackupSource, open_backup, source_options
+from ringstead.commands.backup_source import BackupSource, open_backup_with_key, recovery_key_in, source_options
 from ringstead.commands.control_backup import EXIT_UNFINISHED, backup_title
 from ringstead.commands.options import config_option, data_option
 from ringstead.commands.output import safe_text
@@ -33,6 +33,11 @@ HOSTS_S_MAX: Final = 180.0
 @click.command("finish-restore")
 @source_options
 @click.option(
+    "--later-recovery-key-file",
+    metavar="FILE",
+    help="The recovery key in force, if it is not the backup's. Cluster keys from after the backup need it.  [a prompt]",
+)
+@click.option(
     "--timeout",
     "timeout_s",
     type=click.IntRange(0),
@@ -46,12 +51,18 @@ HOSTS_S_MAX: Final = 180.0
 @data_option
 @config_option
 def finish_restore(
-    source: BackupSource, timeout_s: int, dry_run: bool, yes: bool, data: Path, config: Path | None
+    source: BackupSource,
+    later_recovery_key_file: str | None,
+    timeout_s: int,
+    dry_run: bool,
+    yes: bool,
+    data: Path,
+    config: Path | None,
 ) -> None:
     """Finish the restore of a whole cluster.
 
-    It waits for the nodes, accepts the loss of blank disks, restores users and buckets, and makes a controller active. Then
-    it lists what is lost, and offers to restore what has a backup. It can be repeated.
+    It waits for the nodes, accepts the loss of blank disks, restores keys, users and buckets, and makes a controller active.
+    Then it lists what is lost, and offers to restore what has a backup. It can be repeated.
 
     Exit code 3: it has listed something that is left for you.
     """
@@ -60,33 +71,37 @@ def finish_restore(
     from ringstead.control_data.restore import check_cluster
     from ringstead.control_data.saved_nodes import members_of
 
-    with open_backup(source) as backup:
+    with open_backup_with_key(source) as (backup, recovery_key):
         click.echo(backup_title(backup))
         if config is None and not (data / "cluster.toml").exists():
             first = "`ringstead node restore` on each machine" if members_of(backup) else "`ringstead restore`"
             raise UsageError(f"{data} holds no cluster; run {first} first, or name the cluster's folder with --data")
         check_cluster(backup, Target(data, config).settings().cluster_key_file)
         run = Run(backup, data.absolute(), config, yes, dry_run, timeout_s)
+        if recovery_key is not None:
+            run.recovery_keys.append(recovery_key)
+        if later_recovery_key_file is not None:
+            run.recovery_keys.append(recovery_key_in(later_recovery_key_file, "--later-recovery-key-file"))
         try:
             records = _restore_control(run)
         except DryRunEnds as end:
             click.echo(f"The next step is: {end} What is lost can be listed only after it.")
             return
         _restore_data(run, records)
-    if not run.left:
-        click.echo("The restore is finished. Nothing is left to do.")
-        return
-    click.echo("\nLeft for you:")
+    click.echo("\nLeft for you:" if run.left else "The restore is finished. Nothing is left to do.")
     for line in run.left:
         click.echo(safe_text(f"- {line}."))
-    click.get_current_context().exit(0 if dry_run else EXIT_UNFINISHED)
+    if members_of(backup):
+        click.echo("The lost machines knew the cluster key. Replace it with `ringstead key cluster rotate`.")
+    if run.left:
+        click.get_current_context().exit(0 if dry_run else EXIT_UNFINISHED)
 
 
 def _restore_control(run: Run) -> list[SavedRecord]:
     """Restore the store's records and activate a controller. Return the records as they are afterwards."""
     from proxy.store.store import ObjectStore
     from ringstead.commands.access import Target, open_cluster, run_command
-    from ringstead.commands.restore import control
+    from ringstead.commands.restore import control, keys
     from ringstead.settings.master_keys import MasterKeyFile
 
     proxy = Target(run.data, run.config).settings()
@@ -95,7 +110,9 @@ def _restore_control(run: Run) -> list[SavedRecord]:
         async with open_cluster(proxy) as cluster:
             store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
             await control.await_devices(run, store)
+            await keys.check_keys(run, store, proxy.cluster_key_file)
             await control.accept_loss(run, store)
+            await keys.restore_keys(run, store, proxy.cluster_key_file)
             await control.write_records(run, store, await control.missing_records(run, store, proxy))
             if run.backup.scheduler:
                 await control.activate_controller(run, store, proxy)

@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from proxy.store.encryption.recovery_key import RecoveryKey
 from proxy.store.model import StoreError
 from ringstead.commands.progress import Progress
 from ringstead.control_data.archive import Backup
@@ -17,6 +18,7 @@ from ringstead.errors import ClusterDown, UsageError
 from ringstead_common.trio_waiting import polls
 
 POLL_S: Final = 1.0
+SEE_STATUS: Final = "see `ringstead status`"
 
 
 class DryRunEnds(Exception):
@@ -37,6 +39,8 @@ class Run:
     """What the operator still has to do."""
     unlisted: list[str] = field(default_factory=list)
     """The buckets with replicated backups that do not answer."""
+    recovery_keys: list[RecoveryKey] = field(default_factory=list)
+    """Those that the operator has given."""
 
     def agrees(self, question: str) -> bool:
         """Ask the operator. A dry run agrees to nothing. Raises UsageError where nobody can be asked."""

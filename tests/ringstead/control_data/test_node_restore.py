@@ -35,6 +35,8 @@ class Lost:
             self.file, Place("127.0.0.1", 6200, 1, 1), [self.disk], True, {"controller": controller}
         )
         node, _ = creation.found(request, 1, 6)
+        node.keys.begin_list()
+        node.keys.change(lambda known: known.with_nodes(known.nodes.closed()))
         state, proxy = node.directory, node.proxy()
         files = collecting._files(state.path, [self.file], [proxy], state.devices_dir)
         with closing(sqlite3.connect(":memory:")) as database:
@@ -44,6 +46,7 @@ class Lost:
         self.backup = Backup(0, proxy.node, places, files, (), image)
         self.saved = SavedNode(node.member, own_files.loads(own_files.dumps([own_files.describe(node)]))[0])
         self.database = state.path / "scheduler/controller.db"
+        self.identity = node.tls.identity.read_bytes()
         self.file.unlink()
         shutil.rmtree(state.path)
         shutil.rmtree(self.disk)
@@ -68,6 +71,21 @@ def test_it_can_be_repeated_after_any_step(tmp_path, monkeypatch, step_count):
     assert Node.load(lost.file).disk_paths() == {"disk-0": lost.disk}
     assert is_replacement(read_filling(RealDisk(), str(lost.disk)))
     assert (read_marker(lost.database).standby, lost.database.exists()) == (True, False)
+
+
+def test_the_node_gets_a_new_key_and_opens_the_list(tmp_path, monkeypatch):
+    """No backup has its former key, not even by a link. A key that is left in the folder is not used."""
+    lost = Lost(tmp_path, monkeypatch)
+    assert not [one.path for one in lost.backup.files if lost.identity in one.data]
+    key_file = lost.backup.places.key_file
+    key_file.parent.mkdir()
+    (identity := key_file.with_name("identity.pem")).write_bytes(lost.identity)
+    (link := tmp_path / "link.pem").symlink_to(identity)
+    assert own_files.without_identity([identity, link], [key_file]) == []
+    lost.restore()
+    known = Node.load(lost.file).keys.read()
+    assert identity.read_bytes() != lost.identity
+    assert (known.nodes.is_reopened, known.is_listed, known.nodes.entries[1].serial) == (True, True, 2)
 
 
 def test_a_database_that_exists_is_never_replaced(tmp_path, monkeypatch):

@@ -30,6 +30,7 @@ from tests.conftest import ClusterFactory
 from tests.ringstead.one_machine.test_up import swift
 from tests.support.cluster import TestCluster, free_port
 from tests.support.command_line import call
+from tests.support.rotating_keys import RotatingKeys
 from tests.support.waiting import until
 
 
@@ -137,9 +138,10 @@ def test_the_console_of_a_copy_follows_its_port(original: DataDirectory) -> None
 
 @pytest.mark.medium
 def test_no_promotion_beside_the_running_original(original: DataDirectory) -> None:
-    """Both would drive the same pools."""
+    """Both would drive the same pools. A rotation since the copy does not hide the original."""
     copy = copy_of(original, "copy")
     settle_in(copy, 0)
+    RotatingKeys(load_cluster_key(original.key_file), original.key_file).rotate()
     with lock(original):
         assert "the original still runs" in call(cli, ["promote-copy", "--data", str(copy.path)]).error
     assert is_copy(copy.key_file)
