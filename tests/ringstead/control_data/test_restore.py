@@ -78,7 +78,7 @@ def file(source: TestCluster) -> Path:
     return fill_and_back_up(source)
 
 
-def fill_and_back_up(source: TestCluster) -> Path:
+def fill_and_back_up(source: TestCluster, *, has_inventory: bool = True) -> Path:
     """A backup with a user, quotas, keys, an event target, a storage policy, buckets, a service account and a server."""
     data = source.data
     run(data, "user", "add", "alice", "--project", "photos")
@@ -101,7 +101,8 @@ def fill_and_back_up(source: TestCluster) -> Path:
     s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
     s3.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration=LOCK)
     s3.put_bucket_policy(Bucket="vault", Policy=json.dumps({"Version": "2012-10-17", "Statement": [PUBLIC]}))
-    s3.put_bucket_inventory_configuration(Bucket="vault", Id="daily", InventoryConfiguration=INVENTORY)
+    if has_inventory:  # a daemon writes its reports into `plain` at any time, also after a restore
+        s3.put_bucket_inventory_configuration(Bucket="vault", Id="daily", InventoryConfiguration=INVENTORY)
     until(lambda: '"up"' in attempt(data, "host", "list", "--json"), source.logs)  # a pool is up before its hosts
     run(data, "server", "create", "web", "--flavor", "tiny", "--template", "Debian Bookworm 12", "--wait")
     assert "2 users and the scheduler's records" in run(data, "backup", "cluster", data.parent / "backup.tgz")
@@ -158,7 +159,7 @@ def test_one_command_finishes_the_restore_of_one_machine(make_cluster: ClusterFa
     source = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", xen=True)
     s3_of(source).create_bucket(Bucket="notes")
     s3_of(source).put_object(Bucket="notes", Key="a", Body=b"lost")
-    data, file = source.data, fill_and_back_up(source)
+    data, file = source.data, fill_and_back_up(source, has_inventory=False)
     source.stop()
     pool = (data / "xensim").rename(data.parent / "pool")
     shutil.rmtree(data)
@@ -167,10 +168,8 @@ def test_one_command_finishes_the_restore_of_one_machine(make_cluster: ClusterFa
     source.start()
     assert "The next step is: Restore them?" in run(data, "finish-restore", file, "--dry-run")
     said = run(data, "finish-restore", file, "--yes")
-    (plain,) = (one for one in archive.loads(file.read_bytes()).records if one.name.endswith("/plain"))
-    had_inventory = json.loads(plain.data)["objects"] > 0  # the daemon may have written its first report there
     listed = [line.split()[:2] for line in said.splitlines() if line.startswith(("bucket", "server"))]
-    assert listed == [["bucket", "notes"]] + [["bucket", "plain"]] * had_inventory
+    assert listed == [["bucket", "notes"]]
     assert "Nothing is missing" in run(data, "restore", file)
 
 
