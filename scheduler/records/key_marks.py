@@ -26,4 +26,4 @@ def accepted_mark(keys: KeySet) -> str:
 
 
 def _mark_of(secret: bytes) -> str:
-    return hmac.digest(secret, b"ringstead key mark", "sha256")[:_MARK_BYTES].hex()
+    return hmac.digest(b"ringstead key mark", secret, "sha256")[:_MARK_BYTES].hex()
