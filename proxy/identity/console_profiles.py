@@ -10,17 +10,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
 import orjson
 
+from proxy.identity.key_marks import mark_of
+from proxy.identity.profiles import without_empty
 from proxy.identity.users import CorruptRecord, User
 from proxy.store.cache import Cache
 from proxy.store.encryption.sealing import Sealer
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.store import ObjectStore
-from ringstead_common.cluster_keys import ClusterKeys
+from ringstead_common.cluster_keys import ClusterKeys, KeySet, as_keys
 
 PROFILES: Final = b"\x00console-profiles"
 CACHE_S: Final = 5.0
@@ -54,11 +56,17 @@ class ConsoleProfile:
     """Sessions of earlier generations have ended."""
     ended_sessions: Mapping[str, float] = field(default_factory=dict)
     """Ids, and when each session would have expired."""
+    totp_mark: str = ""
+    """Tells under which cluster key the app was set up (see `key_marks`). It is stored only after a rotation."""
 
     @property
     def has_second_factor(self) -> bool:
         """Whether the password is not enough."""
         return bool(self.totp_secret or self.passkeys)
+
+    def has_old_app(self, keys: KeySet) -> bool:
+        """Whether it has an authenticator app that was set up before the present generation of the cluster key."""
+        return bool(self.totp_secret) and self.totp_mark != _totp_mark(keys, self.totp_secret)
 
     def signed_out(self) -> ConsoleProfile:
         """The profile with all sessions ended."""
@@ -76,6 +84,7 @@ class ConsoleProfiles:
         self, store: ObjectStore, cluster_key: bytes | ClusterKeys, monotonic: Callable[[], float] = time.monotonic
     ) -> None:
         self._records = store.records
+        self._keys = as_keys(cluster_key)
         self._sealer = Sealer(cluster_key, b"ringstead console profiles 1")
         self._cache: Cache[ConsoleProfile] = Cache(monotonic, CACHE_S)
 
@@ -91,8 +100,13 @@ class ConsoleProfiles:
         name, results = _name(user), list[ConsoleProfile]()
 
         def change_data(sealed: bytes | None) -> bytes:
-            results.append(change(self._open(name, sealed)))
-            return self._sealer.seal(orjson.dumps([_FORMAT, results[-1]]), name.encode())
+            old = self._open(name, sealed)
+            new = change(old)
+            if new.totp_secret != old.totp_secret:
+                new = replace(new, totp_mark=_totp_mark(self._keys(), new.totp_secret))
+            results.append(new)
+            fields = without_empty(asdict(new), "totp_mark")
+            return self._sealer.seal(orjson.dumps([_FORMAT, fields]), name.encode())
 
         await self._records.change(_record(name), change_data)
         self._cache.forget(name)
@@ -108,6 +122,10 @@ class ConsoleProfiles:
         if version != _FORMAT:
             raise CorruptRecord(f"the sign-in settings of {name} were written by a later version")
         return ConsoleProfile(**fields | {"passkeys": [Passkey(**one) for one in fields["passkeys"]]})
+
+
+def _totp_mark(keys: KeySet, totp_secret: str) -> str:
+    return mark_of(keys, totp_secret.encode()).hex() if totp_secret else ""
 
 
 def _record(name: str) -> ObjectName:

@@ -44,6 +44,7 @@ from proxy.identity.access_keys import AccessKey, KeyLimits
 from proxy.identity.directory import Directory, IamUser
 from proxy.identity.directory_store import read_directory
 from proxy.identity.indexes import Indexes
+from proxy.identity.key_marks import SALT_BYTES, marked_salt
 from proxy.identity.owned_ids import owner_of
 from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passwords
 from proxy.identity.principals import narrowed_session, restricted, role_session
@@ -595,7 +596,7 @@ class Identity:
     async def hash_password(self, password: str) -> tuple[bytes, bytes]:
         """A new salt and the password's hash. Raises InvalidUser."""
         check_password(password)
-        salt = self.random_bytes(16)
+        salt = marked_salt(self.keys(), self.random_bytes(SALT_BYTES))
         return salt, await self.passwords.hash(password, salt)
 
     def new_stamp(self) -> bytes:
@@ -621,6 +622,10 @@ class Identity:
             raise CorruptRecord(
                 f"the secret of access key {access_key} can't be decrypted with this cluster's key"
             ) from None
+
+    def has_old_secret(self, record: UserRecord, access_key: str) -> bool:
+        """Whether one of a record's access keys was sealed before the present generation of the cluster key."""
+        return not self._secrets.is_present(dict(record.secret_keys)[access_key], access_key.encode())
 
     def _key_pair(self, access_key: str | None, secret_key: str | None) -> tuple[str, str]:
         """The pair as given, or one that is made up."""

@@ -68,7 +68,7 @@ REPOSITORY: Final = "sys:repository"
 """The id of the managed database whose backups it holds. No request can set it. Only in clusters of data format 4."""
 LOGGING: Final = "sys:logging"
 NOTIFICATIONS: Final = "sys:notifications"
-_TEMP_URL_KEYS: Final = ("meta:temp-url-key", "meta:temp-url-key-2")
+TEMP_URL_KEYS: Final = ("meta:temp-url-key", "meta:temp-url-key-2")
 
 
 class Archive(NamedTuple):
@@ -240,4 +240,4 @@ def is_public(element: str) -> bool:
 
 def signing_keys(metadata: Metadata) -> tuple[bytes, ...]:
     """The keys that sign URLs, out of an account's or a container's metadata."""
-    return tuple(metadata[name].encode("utf-8", "surrogateescape") for name in _TEMP_URL_KEYS if metadata.get(name))
+    return tuple(metadata[name].encode("utf-8", "surrogateescape") for name in TEMP_URL_KEYS if metadata.get(name))

@@ -54,3 +54,11 @@ class Sealer:
             with suppress(InvalidTag, ValueError):
                 return cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], name)
         raise SecretUnreadable("a stored secret can't be decrypted with this cluster's key")
+
+    def is_present(self, sealed: bytes, name: bytes) -> bool:
+        """Whether the present key has sealed it."""
+        try:
+            self._ciphers.present().decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], name)
+        except (InvalidTag, ValueError):
+            return False
+        return True

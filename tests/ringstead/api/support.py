@@ -19,6 +19,7 @@ from ringstead.api.core.server import Server
 from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import ApiConfig, ProxyConfig
+from ringstead_common.cluster_keys import ClusterKeys
 from tests.scheduler.served import ServedCloud, served_cloud
 from tests.support.databases import database_cloud
 from tests.support.small_cluster import small_cluster
@@ -52,7 +53,9 @@ class ServedApi:
 
 
 @asynccontextmanager
-async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served_cloud) -> AsyncIterator[ServedApi]:
+async def served_api(
+    folder: Path, *, with_cloud: bool = True, make_cloud=served_cloud, cluster_key: bytes | ClusterKeys = KEY
+) -> AsyncIterator[ServedApi]:
     """Until the block ends."""
     async with AsyncExitStack() as stack:
         small = await stack.enter_async_context(small_cluster(3))
@@ -69,9 +72,9 @@ async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served
             proxy=ProxyConfig(ring_file=folder / "ring", socket_dir=folder / "run", cluster_key_file=key_file),
             cluster=small.cluster,
             store=small.store,
-            identity=Identity(small.store, KEY),
+            identity=Identity(small.store, cluster_key),
             cloud=cloud and cloud.service,
-            key=KEY,
+            key=cluster_key,
         )
         server = Server(make_app(backend), backend.proxy)
         async with trio.open_nursery() as nursery:

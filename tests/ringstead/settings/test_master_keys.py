@@ -11,6 +11,7 @@ from proxy.store.model import KeysUnavailable
 from ringstead.settings.cluster_key import make_cluster_key
 from ringstead.settings.config import ProxyConfig
 from ringstead.settings.master_keys import MasterKeyFile
+from tests.support.rotating_keys import RotatingKeys
 
 TODAY = date(2026, 1, 1)
 
@@ -42,3 +43,19 @@ def test_a_file_that_cannot_be_trusted_is_refused(file: MasterKeyFile) -> None:
     file.path.chmod(0o644)
     with pytest.raises(KeysUnavailable, match="chmod 600"):
         file.load()
+
+
+def test_the_master_keys_follow_a_rotation(tmp_path: Path) -> None:
+    """Staged ones open already, and seal only once their generation is active."""
+    keys = RotatingKeys(file=tmp_path / "cluster.key")
+    file = MasterKeyFile(ProxyConfig(cluster_key_file=tmp_path / "cluster.key"))
+    file.add(date(2027, 1, 1))
+    before = file.load()
+    keys.stage()
+    staged = file.load()
+    assert (len(set(staged)), staged[-2:]) == (4, before)
+    keys.activate()
+    assert file.load() == [*before, *staged[:2]]
+    generation = f"cluster key {keys.generations.present.id}"
+    sources = ["cluster key", str(file.path), generation, f"{file.path} and {generation}"]
+    assert list(map(file.source_of, file.load())) == sources
