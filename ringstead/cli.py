@@ -47,7 +47,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
     "project": ("ringstead.commands.cloud.projects", "Add, list, disable and remove projects."),
     "role": ("ringstead.commands.cluster.roles", "Roles of users and groups in projects."),
-    "key": ("ringstead.commands.cluster.keys", "Keys that encrypt objects."),
+    "key": ("ringstead.commands.node.key_group", "The cluster key, and the keys that encrypt objects."),
     "node": ("ringstead.commands.node.group", "Clusters of several machines: join, list, replace, leave."),
     "upgrade": ("ringstead.commands.cluster.upgrade", "Finish an upgrade, or prepare a rollback."),
     "ring": ("ringstead.commands.ring.group", "Create and change rings."),

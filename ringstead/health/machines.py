@@ -12,7 +12,10 @@ import trio
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.drives.report import DriveReport, local_report
-from ringstead.errors import ClusterDown
+from ringstead.errors import ClusterDown, RingsteadError
+from ringstead.node.keys.files import KeyFiles
+from ringstead.node.keys.knowledge import Knowledge
+from ringstead.node.keys.standing import unlisted_file
 from ringstead.health.controllers import Controller
 from ringstead.health.drives import NodeDrives
 from ringstead.health.repair import RepairProgress
@@ -55,6 +58,10 @@ class Machines:
     hosts: HostPorts = field(default_factory=HostPorts)
     assigned: Controllers = field(default_factory=Controllers)
     reports: dict[int, Report] = field(default_factory=dict)
+    keys: Knowledge | None = None
+    """What this node knows of nodes and keys; None if it has no list."""
+    is_refused: bool = False
+    """Whether the other nodes do not accept this one."""
 
     @property
     def members(self) -> Sequence[Member]:
@@ -134,6 +141,10 @@ async def ask_machines(settings: ServiceConfig, store: ObjectStore, without: Seq
         found.services = found.ask_process(SUPERVISOR, "status").get("services", [])
         found.address = found.ask_process("agent", "address") if found.is_node else {}
         found.netboot = found.ask_process("agent", "netboot") if found.is_node else {}
+        if found.is_node:
+            with suppress(RingsteadError):  # the agent's log says what is wrong with the files
+                found.keys = KeyFiles(settings.cluster_key_file).find()
+            found.is_refused = unlisted_file(settings.cluster_key_file).exists()
         found.daemons = found.ask_process("daemons", "status").get("daemons", {})
         if all(service.name != "controller" for service in found.silent):
             found.cloud = cloud_news(settings.socket_dir, without)

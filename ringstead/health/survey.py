@@ -38,6 +38,7 @@ from ringstead.control_data.scheduled.report import CONTROL_BACKUP, BackupReport
 from ringstead.health import drives
 from ringstead.health import findings as found
 from ringstead.health.controllers import Controller, controller_findings
+from ringstead.health.keys import CLUSTER_KEY, UNLISTED, key_findings
 from ringstead.health.machines import ASK_S_MAX, Machines, ask_machines
 from ringstead.node.controllers.choice import MANUAL, survives_a_node
 from ringstead.node.pending import Pending, pending_changes
@@ -48,7 +49,7 @@ from ringstead.processes.ring_disks import health_of, of_objects_only, ring_find
 from ringstead.rings.move_rules import Conditions, Wait, layouts_in_use, waits
 from ringstead.rings.policy_advice import known_policies
 from ringstead.rings.spread import sources_of
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys
 from ringstead.settings.config import ProxyConfig, ServiceConfig
 from storage_node.wire.operations import GetRings, Statistics
 
@@ -72,6 +73,7 @@ _OF_NODES: Final = (
     "address-down",
     "address-spare",
     "netboot",
+    UNLISTED,
     "controller-down",
     "no-controller",
     *drives.FINDING_KINDS,
@@ -151,7 +153,7 @@ async def _ask_store(store: ObjectStore, answers: Mapping[int, Statistics | None
         table = await known_policies(store) if can_read else PolicyTable()
         held_up = waits(rings, Conditions(states, layouts_in_use(table, census)))
     if can_read:
-        sealer = Sealer(load_cluster_key(machines.settings.cluster_key_file), SEALING_PURPOSE)
+        sealer = Sealer(cluster_keys(machines.settings.cluster_key_file), SEALING_PURPOSE)
         links = await poll_once(store, sealer, ASK_S_MAX)
     backups = None
     if can_read and not cluster.is_copy:
@@ -170,6 +172,8 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
     shown = [found.of_copy()] if cluster.is_copy else found.link_findings(store.links) if store.links else []
     shown += store.backups.findings if store.backups else []
     shown += _service_findings(machines, silent)
+    if machines.keys is not None:
+        shown += key_findings(machines.keys, machines.record, set(machines.reports), is_refused=machines.is_refused)
     shown += _address_findings(machines)
     shown += _netboot_findings(machines)
     shown += [found.of_node_down(member) for address, member in down.items() if address not in holders]
@@ -285,6 +289,8 @@ def _unknown(store: StoreFacts, machines: Machines, cloud: CloudHealth | None) -
     yield from cloud.unknown if cloud else () if "answer" in machines.judgement else _OF_CONTROLLER
     if machines.is_node and machines.record is None:
         yield from _OF_NODES
+    if machines.is_node and machines.keys is None:
+        yield from (CLUSTER_KEY, UNLISTED)
     yield from drives.unknown_of(machines.drives)
     for member, report in machines.others:
         if report is None:

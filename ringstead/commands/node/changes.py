@@ -17,6 +17,7 @@ from ring.device_classes import class_text, weight_of
 from ring.topology import Device
 from ringstead.commands.figures import parse_rate, size_text
 from ringstead.commands.move_conditions import follow_move
+from ringstead.commands.node.admission import shut_out_dead
 from ringstead.commands.node.session import (
     change_record,
     connected,
@@ -138,7 +139,7 @@ def set_class(
 @click.option("--dead", is_flag=True, help="It is lost for good: copy its data from the other replicas.")
 @_approval_options
 def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, wait: bool) -> None:
-    """Take a drained or dead NODE out of the cluster. If it still runs, it stops."""
+    """Take a drained or dead NODE out of the cluster. If it still runs, it stops. The others shut it out."""
     node = this_node()
     found = survey(node, removing=True)
     member = found.record.member(name)
@@ -152,6 +153,8 @@ def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, 
             f"Warning: {member} has the active controller; afterwards, run `ringstead controller promote` on a standby."
         )
     _carry_out(node, found, members, yes, rate)
+    if not disk and member.number not in (node.member.number, *found.reports):  # one that runs stops by itself first
+        shut_out_dead(node, member)
     if wait:
         _wait(node)
     click.echo(f"{f'{disk} of {member}' if disk else member} has left the cluster.")

@@ -7,6 +7,7 @@ import click
 from ringstead.commands.groups import Group
 from ringstead.commands.node import (
     address,
+    admission,
     changes,
     cluster_address,
     compute,
@@ -27,6 +28,7 @@ from ringstead.commands.node import (
         *maintenance.COMMANDS,
         *changes.COMMANDS,
         *address.COMMANDS,
+        *admission.COMMANDS,
         *compute.COMMANDS,
         *cluster_address.COMMANDS,
     ],
@@ -35,7 +37,7 @@ from ringstead.commands.node import (
         "Build a cluster": "init token join plan apply list cluster-address",
         "Run this node": "start stop restart maintenance may-stop run",
         "Disks": "add-disk replace-disk set-class",
-        "Move, replace and remove nodes": "set-address replace restore drain leave",
+        "Move, replace and remove nodes": "set-address replace restore drain leave revoke admit",
         "Run servers": "add-compute remove-compute run-network",
     },
 )

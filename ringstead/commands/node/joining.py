@@ -19,6 +19,7 @@ from ring.device_classes import class_text
 from ring.topology import ZONE_MAX
 from ringstead.commands.access import run_command
 from ringstead.commands.cluster.replacing import warn_of_replacements
+from ringstead.commands.node.admission import shut_out_dead
 from ringstead.commands.node.running import start_and_say
 from ringstead.commands.node.session import (
     change_record,
@@ -184,7 +185,10 @@ def token(as_json: bool) -> None:
 )
 @json_option
 def replace(name: str, keep_disks: bool, as_json: bool) -> None:
-    """Print the join command that replaces a dead NODE. The new machine may have the same address or another."""
+    """Print the join command that replaces a dead NODE. The new machine may have the same address or another.
+
+    The old machine is shut out at once. If it comes back instead, `node admit` accepts it again.
+    """
     node = this_node()
     found = survey(node)
     dead = found.record.member(name)
@@ -195,6 +199,7 @@ def replace(name: str, keep_disks: bool, as_json: bool) -> None:
         raise UsageError(f"{dead} is this node; run the command on one that works")
     controller = node.assignment.failover != "automatic" and has_active_controller(node, dead)
     made = _invite(node, replaces=dead.number, keeps=keep_disks)
+    shut_out_dead(node, dead)
     if as_json:
         click.echo(json.dumps({"token": made.text()}))
         return

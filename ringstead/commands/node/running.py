@@ -12,6 +12,7 @@ import click
 
 from ringstead.errors import UsageError
 from ringstead.node import launch, network
+from ringstead.node.keys.standing import admit_command, unlisted_file
 from ringstead.node.location import node_file
 from ringstead.node.run import check_address, run_node
 from ringstead.node.state import AGENT, Node
@@ -98,6 +99,9 @@ def start_and_say(node: Node) -> None:
     click.echo(
         f"{node.member} serves S3 and Swift at {node.url(config.port)}, the console at {node.url(config.api_port)}"
     )
+    if unlisted_file(node.directory.key_file).exists():
+        command = admit_command(node.directory.key_file)
+        click.echo(f"The other nodes do not accept it yet. On one of them, run:\n\n  {command}\n")
     if not launch.has_unit(node):
         click.echo("It runs in the background. It has no systemd unit, so run `ringstead node start` after a reboot.")
     path = node.compute().network_socket if config.run_compute else None

@@ -17,7 +17,7 @@ from ringstead.node.record import Member, Record
 from ringstead.node.registry import Registry
 from ringstead.node.run import left_text
 from ringstead.node.state import Node
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys
 
 T = TypeVar("T")
 
@@ -58,7 +58,7 @@ def takes_classes(node: Node) -> bool:
 
 def has_active_controller(node: Node, member: Member) -> bool:
     """Whether `member` was the last to copy the scheduler's database to the store; False if that can't be read."""
-    key = load_cluster_key(node.directory.key_file)
+    key = cluster_keys(node.directory.key_file)
     try:
         head = connected(node, lambda _, cluster: StoredDatabase(ObjectStore(cluster), key).head())
     except RingsteadError:

@@ -210,7 +210,7 @@ async def end_earlier_keys(exchange: Exchange) -> Spread:
 
 def _has(offer: Offer, generation: Generation) -> bool:
     """Return whether a node has this generation, at its stage or a later one."""
-    theirs = offer.generations and offer.generations.find(generation.key)
+    theirs = None if offer.generations is None else offer.generations.find(generation.key)
     return theirs is not None and theirs.merged(generation) == theirs
 
 
