@@ -13,15 +13,15 @@ from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.drives.report import DriveReport, local_report
 from ringstead.errors import ClusterDown, RingsteadError
-from ringstead.node.keys.files import KeyFiles
-from ringstead.node.keys.knowledge import Knowledge
-from ringstead.node.keys.standing import unlisted_file
 from ringstead.health.controllers import Controller
 from ringstead.health.drives import NodeDrives
 from ringstead.health.repair import RepairProgress
 from ringstead.node.controllers.choice import ControllerEntry, Controllers
 from ringstead.node.controllers.stored import StoredControllers
 from ringstead.node.hosts import HostPorts
+from ringstead.node.keys.files import KeyFiles
+from ringstead.node.keys.knowledge import Knowledge
+from ringstead.node.keys.standing import unlisted_file
 from ringstead.node.protocol import Report, ask_reports
 from ringstead.node.record import Member, Record
 from ringstead.node.registry import Registry

@@ -29,7 +29,6 @@ import structlog
 import trio
 
 from proxy.monitoring.health.bodies import BodyCounts
-from proxy.store.data_format import has_format_5
 from proxy.store.model import StoreError
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
@@ -185,7 +184,7 @@ class Agent:
     async def _follow_members(self) -> None:
         self._keys.end_old_keys()
         if self._record is not None:
-            await self._keys.follow(self._record, has_format_5=has_format_5(self._registry.store.cluster))
+            await self._keys.follow(self._record, has_format_5=self._registry.takes_own_keys())
 
     async def _follow_record(self) -> None:
         """Read the cluster's record, follow moved nodes, and advance a change of the ring that is under way."""

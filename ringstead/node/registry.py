@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from proxy.monitoring.health.asking import ask_statistics
+from proxy.store.data_format import has_format_5
 from proxy.store.model import NoSuchObject, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.ballots import RecordChanged
@@ -46,6 +47,11 @@ class Registry:
     def takes_classes(self) -> bool:
         """Whether disks in the record may have a class. Nodes of earlier versions could not read such a record."""
         return self._all_speak(PROTOCOL_OF_FRAGMENTS)
+
+    def takes_own_keys(self) -> bool:
+        """Whether nodes may get keys of their own. That can't be undone, so most devices must confirm the format."""
+        replicas = self._cluster.replicas.values()
+        return 2 * sum(replica.client.connected for replica in replicas) > len(replicas) and has_format_5(self._cluster)
 
     def _all_speak(self, version: int) -> bool:
         clients = [replica.client for replica in self._cluster.replicas.values() if replica.client.connected]

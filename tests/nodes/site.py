@@ -45,14 +45,10 @@ class Host:
         self._stack = stack
         stack.callback(self.kill)
 
-    def run(self, *words: str | Path, code: int | None = 0, stdin: bytes = b"") -> str:
-        """`ringstead WORDS`; -> its output, or its complaint where it is to fail."""
-        inside = ("nsenter", f"--net=/run/netns/{self.namespace}") if self.namespace else ()
-        version = {"PYTHONPATH": str(self.source)} if self.source else {}
+    def run(self, *words: str | Path, code: int | None = 0, stdin: bytes = b"", with_notes: bool = False) -> str:
+        """`ringstead WORDS`; -> its output, or its complaint where it is to fail. `with_notes` adds standard error."""
         done = subprocess.run(
-            [*inside, sys.executable, "-m", "ringstead", *words],
-            env={**os.environ, **version, "RINGSTEAD_NODE": str(self.folder / "node.toml")},
-            cwd=self.folder,
+            **self._process(words),
             input=stdin,
             capture_output=True,
             check=False,
@@ -61,7 +57,20 @@ class Host:
         said = done.stdout.decode() + done.stderr.decode()
         print(f"{time.strftime('%T')} {self.address}$ ringstead", *words, f"\n{'' if '--json' in words else said}")
         assert code in (None, done.returncode), said
-        return said if code else done.stdout.decode()
+        return said if code or with_notes else done.stdout.decode()
+
+    def started(self, *words: str) -> subprocess.Popen[str]:
+        """Start `ringstead WORDS`, with a pipe for its standard error."""
+        return subprocess.Popen(**self._process(words), stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+
+    def _process(self, words: tuple[str | Path, ...]) -> dict[str, Any]:
+        inside = ("nsenter", f"--net=/run/netns/{self.namespace}") if self.namespace else ()
+        version = {"PYTHONPATH": str(self.source)} if self.source else {}
+        return {
+            "args": [*inside, sys.executable, "-m", "ringstead", *words],
+            "env": {**os.environ, **version, "RINGSTEAD_NODE": str(self.folder / "node.toml")},
+            "cwd": self.folder,
+        }
 
     def json(self, *words: str) -> Any:
         """What a command says with `--json`, whatever its exit code."""

@@ -20,7 +20,7 @@ from storage_node.device.reads.reader import LocalReader
 from storage_node.wire.operations import ListEntries, Space
 from tests.nodes.checker import BUCKET, Checker
 from tests.nodes.features import Features
-from tests.nodes.site import QUICK, Host, open_site
+from tests.nodes.site import QUICK, Host, open_site, until
 from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, source_of
 from tests.support.sizes import full_size_only
 
@@ -104,11 +104,15 @@ def upgrade_joined_nodes(tmp_path: Path, release: str, old_format: int) -> None:
             features.verify()
             restart(one, None)
             restart(three, None)
+            assert "upgrade finish" in one.run("key", "cluster", "rotate", code=1)
+            assert not any((host.state / "tls" / "nodes.json").exists() for host in hosts)
             for host in hosts:
                 if old_format == 2:
                     assert "ringstead upgrade finish" in host.run(*CREATE_POLICY, code=1)
                 host.run("upgrade", "finish")
                 checker.until_written(3)
+            until(lambda: all(host.json("key", "cluster", "status")["has_own_keys"] for host in hosts))
+            checker.until_written(3)
         assert formats(one) == [("upgraded", 5)] * 3
         one.until_well()
         one.run(*CREATE_POLICY)

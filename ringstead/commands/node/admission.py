@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 import sys
 from contextlib import suppress
@@ -11,6 +12,8 @@ import click
 import trio
 
 from proxy.monitoring.health.names import listed
+from proxy.store.data_format import has_format_5
+from proxy.store.replicas.cluster import Cluster
 from ringstead.commands.access import run_command
 from ringstead.commands.node.session import connected, this_node
 from ringstead.commands.output import print_note
@@ -24,8 +27,6 @@ from ringstead.node.registry import Registry
 from ringstead.node.state import Node
 from ringstead.settings.config import split_port
 from ringstead.settings.node_list import Address, NodeList
-from proxy.store.data_format import has_format_5
-from proxy.store.replicas.cluster import Cluster
 
 STORE_S_MAX: Final = 10.0
 _FINGERPRINT: Final = re.compile(f"[0-9a-f]{{{2 * PIN_BYTES}}}")
@@ -130,18 +131,21 @@ def _address_of(number: int, nodes: NodeList, at: str | None) -> Address:
         return nodes.addresses[number]
     try:
         host, port = split_port(at.strip())
+        address = str(ipaddress.ip_address(host))
     except ValueError:
-        raise UsageError(f"--at {at!r}: write it like 192.0.2.7:6200") from None
-    return canonical(host), port
+        port = 0
+    if not 0 < port <= 65535:
+        raise UsageError(f"--at {at!r}: write it like 192.0.2.7:6200")
+    return address, port
 
 
 def follow_record(node: Node) -> None:
     """Do at once what the agent does within seconds: begin the list, and note the members. It goes on without the store."""
 
-    async def follow(registry: Registry, cluster: Cluster) -> None:
+    async def follow(registry: Registry, _: Cluster) -> None:
         with trio.move_on_after(STORE_S_MAX):
             record = await registry.read()
-            if has_format_5(cluster):
+            if registry.takes_own_keys():
                 node.keys.begin_list()
             node.keys.change(lambda known: known.following(record))
 

@@ -52,7 +52,9 @@ def cluster() -> None:
 @cluster.command()
 @click.option("--now", is_flag=True, help="After a break-in: old tokens and certificates end at once.")
 @click.option("--grace", "grace_s", type=Duration(), help="How long old tokens and certificates count.  [7d]")
-@click.option("--without", multiple=True, metavar="NODE", help="Don't wait for this node, even if it is in maintenance.")
+@click.option(
+    "--without", multiple=True, metavar="NODE", help="Don't wait for this node, even if it is in maintenance."
+)
 @click.option("-y", "--yes", is_flag=True, help="Don't ask.")
 @json_option
 def rotate(now: bool, grace_s: int | None, without: tuple[str, ...], yes: bool, as_json: bool) -> None:
@@ -138,7 +140,9 @@ def _await_databases(node: Node, progress: Progress) -> list[str]:
         if not waiting:
             break
         progress.show(f"databases that still need their new credentials: {len(waiting):,}")
-    return [f"the database {each.project}/{each.name} gets its new credentials later: {each.reason}" for each in waiting]
+    return [
+        f"the database {each.project}/{each.name} gets its new credentials later: {each.reason}" for each in waiting
+    ]
 
 
 def _say_result(node: Node, *, is_backed_up: bool) -> None:
@@ -188,7 +192,9 @@ def status(as_json: bool) -> None:
         print_table(columns, rows, left=columns)
     click.echo(f"\nThis node, {described['node']}, has the key {described['fingerprint'] or '(none until it starts)'}.")
     if not described["has_own_keys"]:
-        text = "Nodes still accept whoever has the cluster key. That ends after `ringstead upgrade finish`, once all run."
+        text = (
+            "Nodes still accept whoever has the cluster key. That ends after `ringstead upgrade finish`, once all run."
+        )
         click.echo(wrap_after_label(text, 0))
     if described["known_to"]:
         names = listed(described["known_to"], "and")
@@ -219,7 +225,9 @@ def _describe_key(generation: Generation, generations: Generations) -> dict[str,
         state = "still counts"
         ends = _time_text(min(each.earlier_end_s for each in later))
     else:
-        state = {Stage.STAGED: "staged", Stage.ACTIVE: "present, unfinished", Stage.RENEWED: "present"}[generation.stage]
+        state = {Stage.STAGED: "staged", Stage.ACTIVE: "present, unfinished", Stage.RENEWED: "present"}[
+            generation.stage
+        ]
     made = _time_text(generation.made_s) if generation.made_s else None
     return {"id": generation.id, "made": made, "state": state, "ends": ends}
 

@@ -47,7 +47,16 @@ _PAGES: Final = {
     "/volumes": ("single-copy-volumes", "volumes-lost"),
     "/images": ("images-lost",),
     "/backups": ("backup-failed",),
-    "/nodes": ("node-down", "node-unlisted", "cluster-key", "node-maintenance", "service", "controller-down", "no-controller", "one-controller"),
+    "/nodes": (
+        "node-down",
+        "node-unlisted",
+        "cluster-key",
+        "node-maintenance",
+        "service",
+        "controller-down",
+        "no-controller",
+        "one-controller",
+    ),
     "/devices": FINDING_KINDS,
     "/ring": ("pending", "move"),
 }
