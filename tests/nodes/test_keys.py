@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
-import signal
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -14,8 +14,7 @@ import trio
 from botocore.exceptions import SSLError
 
 from ringstead.errors import RingsteadError
-from ringstead.node import peers, protocol
-from ringstead.node.keys.files import KeyFiles
+from ringstead.node import protocol
 from ringstead.node.record import Member
 from ringstead.node.tokens import Token
 from ringstead.processes.sockets import tcp_address
@@ -23,7 +22,7 @@ from ringstead.settings.cluster_key import load_key_generations, load_wire_key
 from ringstead.settings.wire_tls import client_context
 from storage_node.wire.client import DeviceClient
 from tests.nodes.checker import BUCKET, Checker
-from tests.nodes.site import QUICK, Host, Site, open_site, tokens_in, until
+from tests.nodes.site import QUICK, Host, Site, open_site, until
 from tests.support.releases import LAST_RELEASE, source_of
 from tests.support.sizes import full_size_only
 
@@ -196,7 +195,9 @@ def test_a_node_that_was_away_when_the_others_got_keys_returns_with_one_command(
             host.run("node", "start")
         three.run("upgrade", "finish")
         two.run("upgrade", "finish")
-        os.kill(next(each["pid"] for each in three.json("status")["services"] if each["name"] == "agent"), signal.SIGSTOP)
+        os.kill(
+            next(each["pid"] for each in three.json("status")["services"] if each["name"] == "agent"), signal.SIGSTOP
+        )
         one.run("upgrade", "finish")
         three.kill()
         until(lambda: "until they have met n3" in one.run("status", code=None))

@@ -12,7 +12,6 @@ import click
 import trio
 
 from proxy.monitoring.health.names import listed
-from proxy.store.data_format import has_format_5
 from proxy.store.replicas.cluster import Cluster
 from ringstead.commands.access import run_command
 from ringstead.commands.node.session import connected, this_node
