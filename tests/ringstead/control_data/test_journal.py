@@ -14,6 +14,7 @@ import pytest
 import trio
 from sqlalchemy import Connection
 
+from proxy.store.encryption.sealing import SecretUnreadable
 from proxy.store.model import ListQuery, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.store import ObjectStore
@@ -29,6 +30,7 @@ from scheduler.sql import space
 from scheduler.sql.database import Database, open_engine
 from scheduler.tasks import tasks
 from tests.proxy.store.records.site import A, B, C, Site, full, killed_while_writing, site_of
+from tests.support.rotating_keys import RotatingKeys
 from tests.support.small_cluster import CLUSTER_KEY
 
 LEASE_S = 12.0
@@ -38,7 +40,7 @@ class Process:
     """One start of a controller."""
 
     def __init__(self, cloud: Cloud, name: str, store: ObjectStore, automatic: bool) -> None:
-        self.site, self.stored, self.copy_count = cloud.site, StoredDatabase(store, CLUSTER_KEY), 0
+        self.site, self.stored, self.copy_count = cloud.site, StoredDatabase(store, cloud.keys), 0
         self.path = cloud.folder / name / "controller.db"
         self.lease = Replication(
             SqliteFile(self.path),
@@ -78,6 +80,7 @@ class Process:
 class Cloud:
     def __init__(self, site: Site, folder: Path, stack: ExitStack) -> None:
         self.site, self.folder, self.stack, self.is_upgraded = site, folder, stack, True
+        self.keys = RotatingKeys(CLUSTER_KEY)
 
     async def start(self, name: str, *reaches: int, ahead_s: int = 0, automatic: bool = True) -> Process:
         store = await self.site.proxy(*reaches, ahead_s=ahead_s)
@@ -114,6 +117,17 @@ async def test_any_two_devices_have_every_answered_change(cloud: Cloud, monkeypa
         active = await cloud.start("ba"[count % 2], *pair, ahead_s=-100 * count)
         assert await active.take_over() == answered
     assert [path.name for path in cloud.folder.glob("*/replaced-*")] == ["replaced-last"] * 2
+
+
+async def test_a_journal_goes_on_through_rotations(cloud: Cloud) -> None:
+    """The first key alone opens no later change, and a standby that has run all along takes over."""
+    a, b = await cloud.first(), await cloud.start("b")
+    for number in (2, 3):
+        cloud.keys.rotate(now=True)
+        await a.add(number)
+    with pytest.raises(SecretUnreadable):
+        await StoredDatabase(await cloud.site.proxy(), CLUSTER_KEY).image(await a.stored.head())
+    assert await b.take_over() == [1, 2, 3]
 
 
 async def test_changes_share_their_waits_and_copy_no_image(cloud: Cloud) -> None:

@@ -33,6 +33,7 @@ from scheduler.managed_databases.guest_protocol import (
     Source,
 )
 from tests.support.database_daemon import SECRET, LocalDaemon, Make, SecureStore, needs_postgresql
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_postgresql]
 
@@ -176,6 +177,29 @@ def test_a_moment_before_a_drop_has_the_database(shop: LocalDaemon, make: Make, 
     later = make(Source("restore", shop.wanted.bucket, "repo", after_s))
     later.configure(bucket="")
     assert later.call(ListDatabases()) == []
+
+
+def test_archiving_resumes_with_a_new_secret(shop: LocalDaemon) -> None:
+    """The guest has started with one that has ended. The archiver does not wait for its next try, a minute later."""
+
+    def archiver(column: str) -> int:
+        with connect(shop.machine, "postgres") as inside:
+            return int(inside.column(f"SELECT {column} FROM pg_stat_archiver")[0])
+
+    shop.job(JobKind.ARCHIVE)
+    present = shop.wanted.store
+    shop.configure(store=replace(present, secret_key="ended"))
+    shop.instance.stop()
+    shop.start()
+    shop.wait(lambda status: status.phase is Phase.RUNNING)
+    failed_count = archiver("failed_count")
+    shop.sql("ann", "shop", "INSERT INTO t DEFAULT VALUES")
+    with connect(shop.machine, "postgres") as inside:
+        inside.query("SELECT pg_switch_wal()")
+    until(lambda: archiver("failed_count") >= failed_count + 3, "the archiver gives up for now")
+    archived_count = archiver("archived_count")
+    shop.configure(store=present)
+    until(lambda: archiver("archived_count") > archived_count, "archiving resumes", timeout_s=20)
 
 
 def test_a_restore_that_lacks_a_table_fails(shop: LocalDaemon, make: Make) -> None:

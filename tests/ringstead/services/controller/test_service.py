@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import fields, replace
 from pathlib import Path
 
 import pytest
 
 from ringstead.errors import ConfigError
-from ringstead.services.controller.service import _api_url, controller_settings, placement_settings
+from ringstead.services.controller.service import _api_url, cluster_mark, controller_settings, placement_settings
 from ringstead.settings.config import ControllerConfig
 from ringstead.settings.config_file import parse
 from scheduler.lifecycle.controller import ControllerSettings
 from scheduler.placement.settings import PlacementSettings
+from tests.support.rotating_keys import RotatingKeys
 
 
 def test_every_weigher_has_a_setting() -> None:
@@ -39,6 +41,14 @@ def test_signal_urls_name_the_cluster_address_while_there_is_one(tmp_path: Path)
     for shared, host in (("192.0.2.10", "192.0.2.10"), ("", "127.0.0.1")):
         (tmp_path / "cluster-address").write_text(shared)
         assert _api_url(config) == f"http://{host}:8081"
+
+
+def test_no_rotation_changes_the_mark_on_vms_and_disks() -> None:
+    """With another one, the controller would take them all for somebody else's."""
+    keys = RotatingKeys()
+    released = hashlib.sha256(b"ringstead cluster id" + keys().present).hexdigest()[:16]
+    keys.rotate(now=True)
+    assert cluster_mark(keys) == released
 
 
 def test_a_multiplier_that_is_none_stops_the_start() -> None:
