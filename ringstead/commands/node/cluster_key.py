@@ -137,7 +137,7 @@ def _await_databases(node: Node, progress: Progress) -> list[str]:
     """Wait a while for the databases' guests to take the new credentials, and return a line for each that has not."""
     for _ in polls(DATABASES_S_MAX, 2.0):
         waiting = databases_awaiting_keys(node.directory.path) or ()
-        if not waiting:
+        if not any(each.is_answering for each in waiting):
             break
         progress.show(f"databases that still need their new credentials: {len(waiting):,}")
     return [
