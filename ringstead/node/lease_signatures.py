@@ -14,7 +14,6 @@ Invariant: a list that is there but has never been read admits nobody. One that 
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import stat
 from collections.abc import Mapping
@@ -31,9 +30,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from ringstead.errors import ConfigError
 from ringstead.settings.followed_file import FollowedFile
-from ringstead.settings.node_list import NodeList
+from ringstead.settings.node_list import parse_node_list
 from ringstead.settings.wire_tls import TlsFiles
-from ringstead_common.text import plain_utf8
 
 FILE_BYTES_MAX: Final = 4 << 20
 """A node takes 1 KB of the list."""
@@ -106,8 +104,8 @@ class NodeSigner:
 def _load_list(path: Path) -> _Listed:
     """Return the listed keys. Raises ConfigError."""
     try:
-        nodes = NodeList.of(json.loads(plain_utf8(_read(path))))
-    except (ValueError, RecursionError) as error:
+        nodes = parse_node_list(_read(path))
+    except ValueError as error:
         raise ConfigError(f"{path} can't be read; copy it from another node") from error
     keys = {}
     for certificate in nodes.certificates.values():

@@ -25,10 +25,11 @@ from ringstead.node.tokens import Token
 from ringstead.processes.life import one_failure
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.machines import ClusterMachineServices
-from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.cluster_key import cluster_keys
 from scheduler.errors import RequestError
-from scheduler.formats.installer_protocol import CALL_BYTES_MAX
+from scheduler.formats.installer_protocol import CALL_BYTES_MAX, Download
 from scheduler.metal.image.manifest import OPTIONS_BYTES
+from scheduler.metal.installer.cluster import Cluster
 from scheduler.records.types import ImageRecord, ImageState
 from tests.nodes.site import QUICK, Host, Site, open_site, tokens_in, until
 from tests.support.netboot import OPTIONS_AT, discover, lease, random_build
@@ -56,7 +57,7 @@ def ask_site(site: Site, host: Host, question: Callable[[ClusterMachineServices]
 
     async def ask() -> T:
         async with open_store(settings) as store:
-            return await question(ClusterMachineServices(settings, store, load_cluster_key(settings.cluster_key_file)))
+            return await question(ClusterMachineServices(settings, store, cluster_keys(settings.cluster_key_file)))
 
     with one_failure():
         return site.network.machines[site.hosts.index(host)].run(ask)
@@ -198,6 +199,46 @@ def check_downloads(site: Site, path: str, system: bytes) -> None:
         return asked.download(replace(image, object_name="an image.raw")).path
 
     assert curl(site, secure + ask_site(site, one, save)) == (200, system)
+
+
+def test_installations_go_on_through_a_rotation(tmp_path: Path) -> None:
+    """What was handed out before it counts for the grace. What is handed out during the grace outlasts it."""
+    random_build(tmp_path / "build")
+    with open_site(tmp_path, 2) as site:
+        one, two = site.hosts
+        one.init(one.disk(), "--no-controller", *QUICK)
+        one.run("machine", "image", "--from", tmp_path / "build")
+
+        def authorities() -> str:
+            iso = curl(site, f"http://{one.address}:6302/installer.iso")[1]
+            return next(iter(re.findall(rb"ringstead\.ca=([\w+/=]+)", iso)), b"").decode()
+
+        def system() -> Download:
+            return ask_site(site, one, ClusterMachineServices.boot_service).system
+
+        def downloads(ca: str, download: Download) -> bool:
+            async def fetch() -> bool:
+                with suppress(OSError), Cluster([f"{one.address}:6303"], ca).request(0, "GET", download.path, None, {}):
+                    return True
+                return False
+
+            return site.client.run(fetch)
+
+        old_ca, old_system = authorities(), system()
+        one.run("key", "cluster", "rotate")
+        until(lambda: len(authorities()) > 1.5 * len(old_ca))
+        both_cas, new_system = authorities(), system()
+        assert (downloads(old_ca, old_system), downloads(both_cas, new_system)) == (True, True)
+        two.join(ask_site(site, one, ClusterMachineServices.invite)[0], "z2", two.disk(), "--no-controller")
+
+        one.run("key", "cluster", "finish")
+        until(lambda: not downloads(old_ca, new_system))
+        assert (downloads(both_cas, new_system), downloads(both_cas, old_system)) == (True, False)
+        assert downloads(authorities(), new_system)
+
+        one.run("node", "revoke", "n2", "--yes")
+        with pytest.raises(RequestError, match="could still forge a login"):
+            ask_site(site, one, ClusterMachineServices.invite)
 
 
 def test_nodes_share_a_range_and_pass_a_share_on_with_its_leases(tmp_path: Path) -> None:
