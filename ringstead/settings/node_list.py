@@ -12,6 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
+import hashlib
 import json
 import ssl
 from collections.abc import Callable, Collection, Mapping
@@ -39,6 +40,8 @@ class Entry:
     is_shut_out: bool = False
     revoked_serial: int = 0
     """The last of its keys that was reported as lost; 0 if none was."""
+    earlier: tuple[str, ...] = ()
+    """The sorted digests of its other certificates that were shut out. A folder that is put back still has such a one."""
 
     @property
     def ended_serial(self) -> int:
@@ -48,7 +51,17 @@ class Entry:
     def merged(self, other: Entry) -> Entry:
         """Return the later of two entries for the same node."""
         later = max(self, other, key=lambda entry: (entry.serial, entry.is_shut_out, entry.certificate))
-        return replace(later, revoked_serial=max(self.revoked_serial, other.revoked_serial))
+        earlier = (self._ended_digests() | other._ended_digests()) - replace(later, earlier=())._ended_digests()
+        revoked_serial = max(self.revoked_serial, other.revoked_serial)
+        return replace(later, revoked_serial=revoked_serial, earlier=tuple(sorted(earlier)))
+
+    def has_ended(self, certificate: str) -> bool:
+        """Return whether this certificate of the node was ever shut out."""
+        return _digest(certificate) in self._ended_digests()
+
+    def _ended_digests(self) -> set[str]:
+        own = [_digest(self.certificate)] if self.is_shut_out and self.certificate else []
+        return {*self.earlier, *own}
 
 
 @dataclass(frozen=True)
@@ -165,12 +178,17 @@ class NodeList:
             raise ValueError(f"it is incomplete ({error})") from error
 
 
+def _digest(certificate: str) -> str:
+    return hashlib.sha256(certificate.encode()).hexdigest()[:32]
+
+
 def _entry_of(plain: Mapping[str, Any]) -> Entry:
     text = plain["certificate"]
     certificate = text and ssl.DER_cert_to_PEM_cert(
         ssl.PEM_cert_to_DER_cert(text)
     )  # certificates are compared as texts
-    entry = Entry(int(plain["serial"]), certificate, bool(plain["is_shut_out"]), int(plain["revoked_serial"]))
+    earlier = tuple(sorted(map(str, plain.get("earlier", ()))))
+    entry = Entry(int(plain["serial"]), certificate, bool(plain["is_shut_out"]), int(plain["revoked_serial"]), earlier)
     if entry.serial < 1 or not (entry.certificate or entry.is_shut_out):
         raise ValueError("an entry has no certificate")
     return entry

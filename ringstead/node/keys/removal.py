@@ -20,6 +20,10 @@ from ringstead.node.record import Member
 from ringstead.settings.node_list import Address
 
 
+class OldKey(RingsteadError):
+    """A node's folder was put back to a time before its key was shut out. A stranger may have that key."""
+
+
 @dataclass(frozen=True)
 class Spread:
     """How far a change has come, by the numbers of the other members."""
@@ -111,6 +115,8 @@ async def admit(exchange: Exchange, number: int, address: Address, certificate: 
         entry = known.nodes.entries.get(number)
         if entry is not None and entry.is_shut_out and entry.certificate == certificate:
             raise RingsteadError(f"n{number} still has the key that was shut out; it makes a new one within a minute")
+        if entry is not None and entry.has_ended(certificate):
+            raise OldKey(f"n{number} has a key that was shut out earlier; delete its identity.pem, and restart it")
         nodes = replace(known.nodes, addresses={**known.nodes.addresses, number: address})
         return known.with_nodes(nodes.with_certificate(number, certificate))
 

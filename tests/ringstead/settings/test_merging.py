@@ -15,7 +15,8 @@ FIRST = Generations.of_key(bytes(32)).first
 NUMBERS = {b"a" * 32: 2, b"b" * 32: 2, b"c" * 32: 3, b"d" * 32: 4}
 """The later keys. Two of them were made at once."""
 
-entries = st.builds(Entry, st.integers(1, 3), st.sampled_from("abc"), st.booleans(), st.integers(0, 3))
+_plain_entries = st.builds(Entry, st.integers(1, 3), st.sampled_from("abc"), st.booleans(), st.integers(0, 3))
+entries = st.builds(Entry.merged, _plain_entries, _plain_entries)
 lists = st.builds(NodeList, st.dictionaries(st.integers(1, 3), entries), st.booleans())
 
 

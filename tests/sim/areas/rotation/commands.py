@@ -145,7 +145,11 @@ class Operator:
             exchange = self._site.exchange(on)
             if await removal.fetch_certificate(exchange, node.number, address) != vouched:
                 raise RingsteadError("it has another key")
-            return await removal.admit(exchange, node.number, address, vouched)
+            try:
+                return await removal.admit(exchange, node.number, address, vouched)
+            except removal.OldKey:
+                self._site.lose_identity(node)
+                raise
 
         return await self.run(on, f"admit {node}", body)
 

@@ -25,7 +25,7 @@ from ringstead.node.record import Member, Record
 from ringstead.settings.node_list import Address
 from tests.sim.areas.rotation.calls import Caller, Links, seeded_certificates
 from tests.sim.areas.rotation.checks import Checks, Thief
-from tests.sim.areas.rotation.nodes import Folder, Node, Process, mortal_writes
+from tests.sim.areas.rotation.nodes import IDENTITY, Folder, Node, Process, mortal_writes
 from tests.sim.areas.rotation.store import Devices, Store
 from tests.sim.cluster import Lost
 from tests.sim.world import World, grid
@@ -91,6 +91,10 @@ class Site:
     def replace_folder(self, node: Node, folder: Folder) -> None:
         node.replace_folder(folder)
         self.checks.after_new_folder(node)
+
+    def lose_identity(self, node: Node) -> None:
+        """Delete the node's own key, and restart it."""
+        self.replace_folder(node, {name: text for name, text in node.folder().items() if name != IDENTITY})
 
     def can_spare(self, node: Node, others: list[Node]) -> bool:
         """Return whether these others have all that only a folder can hold. No promise covers the loss of the last copy."""
