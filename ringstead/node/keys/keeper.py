@@ -29,7 +29,7 @@ ASKED_AT_ONCE: Final = 8
 
 
 class KeyKeeper:
-    """One node's keeper. Its methods raise RingsteadError and OSError.
+    """One node's keeper. Its methods raise RingsteadError, StoreError and OSError.
 
     `read_confirmed` returns the cluster's record by a majority, and raises StoreError. `agreed_s` returns the time of a
     majority of the clocks, or None.
@@ -106,6 +106,10 @@ class KeyKeeper:
         listed = self._files.read().nodes.certificates
         self._met |= {number: listed[number] for number in met if number in listed}
         note_standing(self._files.key_file, has_met=bool(met), is_refused=is_refused)
+        known = self._files.read()
+        if self._closed_if_complete(known) != known and not known.nodes.is_reopened:
+            record = await self._read_confirmed()  # a node may have joined just before the lists began
+            self._files.change(lambda known: known.following(record))
         if self._files.change(self._closed_if_complete).nodes.is_closed:
             await self.exchange.with_all()
 

@@ -78,3 +78,13 @@ async def test_a_revoked_key_is_not_admitted_after_the_node_has_had_another(tmp_
     with pytest.raises(OldKey, match=r"delete its identity\.pem"):
         await admit(nodes.exchanges[2], 3, address_of(3), stolen)
     assert not any(exchange.files.read().nodes.lists(stolen) for exchange in nodes.exchanges.values())
+
+
+async def test_an_agent_with_a_stale_record_leaves_the_list_open_for_a_new_member(tmp_path: Path) -> None:
+    """That one has joined just before the lists began, so no list has it yet."""
+    nodes = Nodes(tmp_path, 3)
+    nodes.add_to_record()
+    await nodes.keeper(1).keep_level()
+    known = nodes.exchanges[1].files.read()
+    assert not known.nodes.is_closed
+    assert known.others == [2, 3, 4]
