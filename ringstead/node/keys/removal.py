@@ -21,7 +21,7 @@ from ringstead.settings.node_list import Address
 
 
 class OldKey(RingsteadError):
-    """A node's folder was put back to a time before its key was shut out. A stranger may have that key."""
+    """A stranger may have the key that a node shows, and the node does not replace it by itself."""
 
 
 @dataclass(frozen=True)
@@ -103,6 +103,16 @@ async def fetch_certificate(exchange: Exchange, number: int, address: Address) -
     return certificate
 
 
+async def _end_unknown_key(exchange: Exchange, number: int, certificate: str) -> None:
+    """Shut out the first key that a node shows after it was revoked without a listed one. Raises OldKey then."""
+    entry = exchange.files.read().nodes.entries.get(number)
+    if entry is not None and not entry.certificate and entry.revoked_serial == entry.serial:
+        ended = replace(entry, certificate=certificate)
+        exchange.files.change(lambda known: known.with_nodes(known.nodes.with_entry(number, ended)))
+        await exchange.with_all()
+        raise OldKey(f"n{number} may still have the key that was revoked; delete its identity.pem, and restart it")
+
+
 async def admit(exchange: Exchange, number: int, address: Address, certificate: str) -> Spread:
     """List a node's certificate, here and on all nodes that answer, and bring that node level.
 
@@ -110,6 +120,7 @@ async def admit(exchange: Exchange, number: int, address: Address, certificate: 
     """
     files = exchange.files
     await exchange.until_level()
+    await _end_unknown_key(exchange, number, certificate)
 
     def with_node(known: Knowledge) -> Knowledge:
         entry = known.nodes.entries.get(number)

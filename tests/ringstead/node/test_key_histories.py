@@ -88,3 +88,20 @@ async def test_an_agent_with_a_stale_record_leaves_the_list_open_for_a_new_membe
     known = nodes.exchanges[1].files.read()
     assert not known.nodes.is_closed
     assert known.others == [2, 3, 4]
+
+
+async def test_a_node_that_was_revoked_before_it_was_listed_needs_a_new_key(tmp_path: Path) -> None:
+    """No list says which key it had, so the first one that it shows counts as stolen."""
+    nodes = Nodes(tmp_path, 3)
+    first, away = nodes.exchanges[1], nodes.exchanges.pop(3)
+    await shut_out(first, 3, is_revoked=True)
+    nodes.exchanges[3] = away
+    stolen = away.files.tls.own_certificate()
+    with pytest.raises(OldKey):
+        await admit(first, 3, address_of(3), stolen)
+
+    away.files.tls.identity.unlink()
+    away.files.ensure_identity()
+    spread = await admit(first, 3, address_of(3), away.files.tls.own_certificate())
+    assert spread.reached == [2, 3]
+    assert nodes.exchanges[2].files.read().nodes.entries[3].has_ended(stolen)
