@@ -174,6 +174,8 @@ class Operator:
         node = self._site.add(*joined)
         if self.awaits_revocation(on) or on.excuse:
             node.excuse = f"it has joined through {on}, which the others may refuse"
+        elif node.nodes and not node.nodes.is_closed and not all(other.lists(node) for other in self._site.rightful):
+            node.excuse = "it has joined an open list, which an absent node may have closed"
         self._world.note(f"{node} has joined")
         return True
 
