@@ -21,7 +21,7 @@ from ringstead.settings.node_list import Address
 
 
 class OldKey(RingsteadError):
-    """A stranger may have the key that a node shows, and the node does not replace it by itself."""
+    """A stranger may have the key that a node shows. A node whose folder was put back may not find that out."""
 
 
 @dataclass(frozen=True)
@@ -124,10 +124,11 @@ async def admit(exchange: Exchange, number: int, address: Address, certificate: 
 
     def with_node(known: Knowledge) -> Knowledge:
         entry = known.nodes.entries.get(number)
-        if entry is not None and entry.is_shut_out and entry.certificate == certificate:
-            raise RingsteadError(f"n{number} still has the key that was shut out; it makes a new one within a minute")
         if entry is not None and entry.has_ended(certificate):
-            raise OldKey(f"n{number} has a key that was shut out earlier; delete its identity.pem, and restart it")
+            raise OldKey(
+                f"n{number} still has the key that was shut out; it makes a new one within a minute, or when you delete its "
+                "identity.pem and restart it"
+            )
         nodes = replace(known.nodes, addresses={**known.nodes.addresses, number: address})
         return known.with_nodes(nodes.with_certificate(number, certificate))
 

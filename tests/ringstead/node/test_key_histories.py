@@ -75,7 +75,7 @@ async def test_a_revoked_key_is_not_admitted_after_the_node_has_had_another(tmp_
     await nodes.keeper(3).keep_level()
     await admit(first, 3, address_of(3), third.tls.own_certificate())
 
-    with pytest.raises(OldKey, match=r"delete its identity\.pem"):
+    with pytest.raises(OldKey, match=r"key that was shut out"):
         await admit(nodes.exchanges[2], 3, address_of(3), stolen)
     assert not any(exchange.files.read().nodes.lists(stolen) for exchange in nodes.exchanges.values())
 
