@@ -188,7 +188,7 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
     shown += map(found.of_maintenance, closed)
     store = replace(store, verdict=found.during_maintenance(store.verdict, devices, closed))
     objects = of_objects_only(with_clocks(store.verdict, clocks), shown)
-    verdict, others = with_findings(objects, shown)
+    verdict, others = with_findings(_unless_refused(objects, machines), shown)
 
     # The verdict speaks of these already.
     implied = [found.of_node_down(member) for address, member in down.items() if address in holders]
@@ -283,6 +283,13 @@ def _cloud_findings(ring: Ring, machines: Machines, cloud: CloudHealth | None) -
     elif news.get("active") and "answer" not in news and not figures:
         yield found.of_unknown_servers()
     yield from found.job_findings(machines.jobs or ())
+
+
+def _unless_refused(verdict: HealthVerdict, machines: Machines) -> HealthVerdict:
+    """Return the verdict, or an empty one on a node that the others refuse: it would blame them for being down."""
+    if machines.keys is None or not machines.is_refused:
+        return verdict
+    return replace(verdict, level=Level.WELL, text="", remedy="", detail="")
 
 
 def _unknown(store: StoreFacts, machines: Machines, cloud: CloudHealth | None) -> Iterator[str]:

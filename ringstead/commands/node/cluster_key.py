@@ -76,6 +76,7 @@ def rotate(now: bool, grace_s: int | None, without: tuple[str, ...], yes: bool, 
     interrupted = "the rotation is not finished; run the same command again"
     with Progress(quiet=as_json, fit=True, on_interrupt=interrupted) as progress:
         spread, is_backed_up = _rotate(node, 0 if now else grace_s or GRACE_S, without, progress)
+        node.write_certificates()  # the supervisor does that within a second, but a script may copy ca.pem at once
         progress.on_interrupt = "the key is rotated; `ringstead key cluster secrets` lists what is left to renew"
         waiting = _await_databases(node, progress)
     if as_json:
@@ -170,6 +171,7 @@ def finish() -> None:
     spread = run_command(lambda: end_earlier_keys(exchange_of(node.directory.key_file)))
     if not node.keys.read().generations.is_rotated:
         raise UsageError("the cluster key was never rotated; `ringstead key cluster rotate` does that")
+    node.write_certificates()
     click.echo("Only tokens and certificates of the present key count.")
     say_spread(spread, "still accept old tokens")
 
