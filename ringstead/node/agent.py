@@ -354,6 +354,8 @@ class Agent:
             return {"error": protocol.UNKNOWN_REQUEST}
         except RingsteadError as error:
             return {"error": str(error)}
+        except OSError as error:
+            return {"error": f"the node's state folder fails: {error.strerror or error}"}
         except StoreError as error:
             return {"error": f"the cluster can't store its list of nodes ({error}); see `ringstead status` there"}
         except (KeyError, TypeError, ValueError, OverflowError) as error:

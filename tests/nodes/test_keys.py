@@ -165,7 +165,7 @@ def test_a_rotation_waits_for_maintenance_and_survives_kill_9(tmp_path: Path) ->
             assert "waiting for n3, in maintenance" in rotation.stderr.readline()
             rotation.kill()
         three.run("node", "start")
-        with one.started("key", "cluster", "rotate") as rotation:
+        with one.started("key", "cluster", "rotate", "--now") as rotation:
             assert "Made the key" in rotation.stderr.readline()
             rotation.kill()
         one.run("node", "maintenance", "off", "n3")

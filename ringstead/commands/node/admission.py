@@ -93,7 +93,7 @@ def admit(name: str, expected: str | None, at: str | None, yes: bool) -> None:
     if number not in spread.reached:
         back = f"ringstead node admit {node.member.name} {fingerprint(node.tls.own_certificate())}"
         raise RingsteadError(f"n{number} is accepted here, but does not accept this node yet; run `{back}` there")
-    click.echo(f"n{number} is accepted, and has the cluster's keys.")
+    click.echo(f"n{number} is accepted.")
     say_spread(spread, f"do not accept n{number} yet")
 
 

@@ -175,6 +175,15 @@ def finish() -> None:
     click.echo("Only tokens and certificates of the present key count.")
     say_spread(spread, "still accept old tokens")
 
+    async def remember(registry: Registry, _: Cluster) -> None:
+        await deposit_keys(registry.store, node.keys.read().generations)
+        await BackupRecords(registry.store).request_backup()
+
+    try:
+        connected(node, remember)
+    except RingsteadError as error:
+        raise RingsteadError(f"a restore would accept them again ({error}); repeat this command") from error
+
 
 @cluster.command()
 @json_option
@@ -190,8 +199,8 @@ def status(as_json: bool) -> None:
     if described["nodes"]:
         click.echo()
         rows = [[each["node"], each["state"], each["fingerprint"] or ""] for each in described["nodes"]]
-        columns = ("node", "state", "fingerprint")
-        print_table(columns, rows, left=columns)
+        node_columns = ("node", "state", "fingerprint")
+        print_table(node_columns, rows, left=node_columns)
     click.echo(f"\nThis node, {described['node']}, has the key {described['fingerprint'] or '(none until it starts)'}.")
     if not described["has_own_keys"]:
         text = (

@@ -25,6 +25,8 @@ from ringstead.control_data.restore import add_generations, as_key_owner
 from ringstead.control_data.saved_nodes import members_of
 from ringstead.errors import UsageError
 from ringstead.node.keys.calls import exchange_of
+from ringstead.node.keys.exchange import Exchange
+from ringstead.node.keys.removal import only_met
 from ringstead.settings.cluster_key import load_key_generations
 from ringstead.settings.key_generations import Generations
 from ringstead.settings.node_list import load_node_list
@@ -57,27 +59,49 @@ async def restore_keys(run: Run, store: ObjectStore, key_file: Path) -> None:
     if added_count := len(restored.all) - len(present.all):
         click.echo(f"This machine lacks {count_text(added_count, 'later cluster key')}, which can be restored.")
         run.require("Restore the keys?")
+    key_file = normal(key_file)
+    is_spread = restored.is_rotated and not run.dry_run and load_node_list(key_file) is not None
+    if is_spread:
+        with as_key_owner(key_file):
+            await _close_list(run, exchange_of(key_file), has_later_keys=bool(added_count))
     if restored != present and not run.dry_run:
         add_generations(key_file, restored)
     await run.wait(open_keyring, SEE_STATUS)
-    if restored.is_rotated and not run.dry_run and load_node_list(key_file) is not None:
-        key_file = normal(key_file)
+    if is_spread:
         with as_key_owner(key_file):
-            await _spread(run, key_file, restored)
+            await _spread(run, exchange_of(key_file), restored)
 
 
-async def _spread(run: Run, key_file: Path, generations: Generations) -> None:
+async def _close_list(run: Run, exchange: Exchange, *, has_later_keys: bool) -> None:
+    """Accept only the nodes that answer at their addresses, because keys are about to be sent. Raises RingsteadError."""
+    if exchange.files.read().nodes.is_closed and not has_later_keys:
+        return
+
+    async def close() -> str:
+        met = await exchange.until_level()
+        if names := _with_disks(run, set(exchange.files.read().others) - met.keys()):
+            return f"the agent of {names} does not answer"
+        exchange.files.change(lambda known: only_met(known, met))
+        return ""
+
+    await run.wait(close, SEE_STATUS)
+
+
+async def _spread(run: Run, exchange: Exchange, generations: Generations) -> None:
     """Wait until the nodes with disks have these generations. Their agents pass them on. Raises RingsteadError."""
-    exchange = exchange_of(key_file)
 
     async def lacking() -> str:
         met = await exchange.until_level()
         holders = {number for number, offer in met.items() if _has_all(offer.generations, generations)}
-        awaited = set(exchange.files.read().others) - holders
-        names = [member.name for member in members_of(run.backup) if member.disks and member.number in awaited]
-        return f"the cluster keys have not reached {', '.join(names)}" if names else ""
+        names = _with_disks(run, set(exchange.files.read().others) - holders)
+        return names and f"the cluster keys have not reached {names}"
 
     await run.wait(lacking, SEE_STATUS)
+
+
+def _with_disks(run: Run, numbers: set[int]) -> str:
+    """Return the names of those of these nodes that have disks."""
+    return ", ".join(member.name for member in members_of(run.backup) if member.disks and member.number in numbers)
 
 
 def _has_all(theirs: Generations | None, generations: Generations) -> bool:

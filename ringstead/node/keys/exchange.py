@@ -9,7 +9,7 @@ moment.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any, Final, Protocol
@@ -59,6 +59,23 @@ class Standing:
     """Whether the cluster's record has removed that node."""
 
 
+async def for_each(work: Callable[[int], Awaitable[None]], numbers: Iterable[int]) -> None:
+    """Do the work for all these nodes side by side. If this node's files fail, raise the first error, and no group."""
+    errors: list[Exception] = []
+
+    async def attempt(number: int) -> None:
+        try:
+            await work(number)
+        except (OSError, RingsteadError) as error:
+            errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for number in numbers:
+            nursery.start_soon(attempt, number)
+    if errors:
+        raise errors[0]
+
+
 class Exchange:
     """One process's part. Errors of this node's own files are raised as OSError."""
 
@@ -76,9 +93,7 @@ class Exchange:
                 if self.files.read().nodes.certificates.get(number) == peer:
                     met[number] = offer
 
-        async with trio.open_nursery() as nursery:
-            for number in self.files.read().others if numbers is None else numbers:
-                nursery.start_soon(meet, number)
+        await for_each(meet, self.files.read().others if numbers is None else numbers)
         return met
 
     async def until_level(self) -> dict[int, Offer]:

@@ -39,7 +39,7 @@ def check_may_invite(key_file: Path) -> None:
             "`ringstead key cluster rotate --now`" if known.who_knows_present() else "`ringstead key cluster finish`"
         )
         raise RingsteadError(
-            f"n{numbers[0]} was removed, and could still forge a login; until {remedy}, only "
+            f"a removed machine of n{numbers[0]} could still forge a login; until {remedy}, only "
             "`ringstead node token` and `ringstead node replace` on a node invite machines"
         )
 

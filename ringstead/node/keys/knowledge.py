@@ -159,4 +159,4 @@ class Knowledge:
 
 
 def _shares_keys(nodes: NodeList, peer: str) -> bool:
-    return not nodes.takes_strangers and nodes.lists(peer)
+    return nodes.is_closed and nodes.lists(peer)

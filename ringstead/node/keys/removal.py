@@ -62,6 +62,15 @@ def closed_now(known: Knowledge, met: Mapping[int, Offer]) -> Knowledge:
     return known.with_nodes(known.without(strangers).nodes.closed())
 
 
+def only_met(known: Knowledge, met: Mapping[int, Offer]) -> Knowledge:
+    """Return the state with a closed list that has only this node and those that were met at the members' addresses.
+
+    A restored site needs it before it takes later keys: whoever has the backup's key could have entered its open list.
+    """
+    others = [number for number in known.nodes.certificates if number != known.number and number not in met]
+    return known.with_nodes(known.without(others).nodes.closed())
+
+
 async def shut_out(exchange: Exchange, number: int, *, is_revoked: bool) -> Spread:
     """Shut a node out here, and on all nodes that answer. `is_revoked` says that a stranger may have the machine."""
     files = exchange.files

@@ -91,33 +91,48 @@ class Rotation:
         self._on_step = on_step
         self._on_wait = on_wait
         self._random_bytes = random_bytes
-        self._is_begun = False
-        """Whether this run has made a generation, or found an unfinished one."""
+        self._unfinished: set[bytes] = set()
+        """The keys that this run has made, or found unfinished."""
         self._patient_until_s = trio.current_time() + (PATIENCE_S if order.grace_s else 0.0)
 
     async def run(self) -> Spread:
         """Rotate, or finish the rotation that was begun. Raises RingsteadError, StoreError, OSError."""
-        self._is_begun = self._files.read().generations.newest.stage < Stage.RENEWED
+        self._note_unfinished(self._files.read())
         while True:
             await self._follow_record()
             met = await self._exchange.until_level()
             known = self._files.read()
             newest = known.generations.newest
             holders = {number: offer for number, offer in met.items() if _has(offer, newest)}
-            is_safe = not known.who_knows([newest])
-            if self._is_begun and is_safe and newest.stage == Stage.RENEWED:
+            self._note_unfinished(known)
+            serves = self._serves(known)
+            if serves and newest.stage == Stage.RENEWED:
                 return Spread.of(known, holders)
             if obstacle := await self._obstacle(known, holders if known.nodes.is_closed else met):
                 self._on_wait(obstacle)
                 await trio.sleep(RETRY_S)
             elif not known.nodes.is_closed:
                 self._files.change(lambda known: closed_now(known, met))  # noqa: B023
-            elif newest.stage == Stage.RENEWED or not is_safe:
+            elif not serves:
                 await self._stage()
             elif newest.stage == Stage.STAGED:
                 await self._activate(newest, 1 + len(holders))
             else:
                 await self._renew(newest)
+
+    def _note_unfinished(self, known: Knowledge) -> None:
+        if known.generations.newest.stage < Stage.RENEWED:
+            self._unfinished.add(known.generations.newest.key)
+
+    def _serves(self, known: Knowledge) -> bool:
+        """Return whether the newest generation is the one to finish. Otherwise another must be made.
+
+        After a break-in, a generation that an ordinary rotation has begun may be known to the intruder too.
+        """
+        newest = known.generations.newest
+        if newest.key not in self._unfinished or known.who_knows([newest]):
+            return False
+        return bool(self._order.grace_s) or not newest.grace_s
 
     async def _follow_record(self) -> None:
         """Shut out at once whom the record has removed. Raises RingsteadError if the list has a node that is no member."""
@@ -161,12 +176,13 @@ class Rotation:
             )
 
         made = self._files.change(with_new).generations.newest
-        self._is_begun = True
+        self._unfinished.add(key)
         self._on_step(f"Made the key {made.id}.")
 
     async def _activate(self, staged: Generation, holder_count: int) -> None:
         """Begin to seal and sign with a generation that enough nodes have."""
-        grace_s, now_s = min(staged.grace_s, self._order.grace_s), self._store.agreed_s()
+        grace_s = min(staged.grace_s, self._order.grace_s)
+        now_s = self._store.agreed_s()
         if now_s is None and grace_s:
             self._on_wait("waiting for most clocks to agree; `ringstead status` says which are wrong")
             await trio.sleep(RETRY_S)
@@ -176,20 +192,18 @@ class Rotation:
             staged, stage=Stage.ACTIVE, grace_s=grace_s, active_s=int(now_s or 0), has_ended_earlier=not grace_s
         )
         known = self._files.change(lambda known: known if known.who_knows([staged]) else known.with_generation(active))
-        self._is_begun = True
         if known.generations.present.key == staged.key:
             self._on_step(f"{holder_count} of {1 + len(known.others)} nodes have it, and now seal and sign with it.")
 
     async def _renew(self, active: Generation) -> None:
         """Renew the keyring under an active generation. A run that resumes may shorten its grace."""
-        grace_s = min(active.grace_s, self._order.grace_s)
-        active = replace(active, grace_s=grace_s, has_ended_earlier=active.has_ended_earlier or not grace_s)
+        active = replace(active, grace_s=min(active.grace_s, self._order.grace_s))
         known = self._files.change(lambda known: known.with_generation(active))
+        await self._store.void_invitations()  # the earlier key could forge a login until now
         await self._store.renew()
         renewed = replace(active, stage=Stage.RENEWED)
         await self._store.deposit(known.generations.with_generation(renewed))
         self._files.change(lambda known: known.with_generation(renewed))
-        self._is_begun = True
         self._on_step("New objects are encrypted with new keys.")
 
 

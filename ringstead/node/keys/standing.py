@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import trio
-
 from ringstead.node.certificates import fingerprint
-from ringstead.node.keys.exchange import ANSWER_S_MAX, Exchange, Standing
+from ringstead.node.keys.exchange import ANSWER_S_MAX, Exchange, Standing, for_each
 from ringstead.node.keys.files import KeyFiles
 from ringstead.node.keys.knowledge import Knowledge
 from ringstead.settings.cluster_key import write_private
@@ -56,10 +54,7 @@ async def meet(exchange: Exchange, numbers: list[int], within_s: float = ANSWER_
             if standing.has_left:
                 note_left(exchange.files.key_file)
 
-    async with trio.open_nursery() as nursery:
-        for number in numbers:
-            if number not in met:
-                nursery.start_soon(ask_why, number)
+    await for_each(ask_why, [number for number in numbers if number not in met])
     return set(met), any(refusals)
 
 
