@@ -184,9 +184,7 @@ def _digest(certificate: str) -> str:
 
 def _entry_of(plain: Mapping[str, Any]) -> Entry:
     text = plain["certificate"]
-    certificate = text and ssl.DER_cert_to_PEM_cert(
-        ssl.PEM_cert_to_DER_cert(text)
-    )  # certificates are compared as texts
+    certificate = text and ssl.DER_cert_to_PEM_cert(ssl.PEM_cert_to_DER_cert(text))  # they are compared as texts
     earlier = tuple(sorted(map(str, plain.get("earlier", ()))))
     entry = Entry(int(plain["serial"]), certificate, bool(plain["is_shut_out"]), int(plain["revoked_serial"]), earlier)
     if entry.serial < 1 or not (entry.certificate or entry.is_shut_out):
