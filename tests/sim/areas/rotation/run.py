@@ -181,6 +181,15 @@ class Workload:
             return node
         return None
 
+    def _lose(self, lost: Node, what: str) -> None:
+        """Note the loss of a folder. It may have been the only link between a new node and those that were away."""
+        self._note(f"{what}: {lost}")
+        others = [node for node in self._trusted() if node is not lost]
+        closed = [node for node in others if node.nodes is not None and node.nodes.is_closed]
+        for node in others:
+            if lost.lists(node) and not all(other.lists(node) for other in closed):
+                node.excuse = f"{lost} was lost before all others had heard of its key"
+
     def _steal(self, random: Random, what: str, *, is_copy: bool = False) -> Node | None:
         """Give a thief the folder of a node that the others accept, and return that node."""
         node = self._victim(random)
@@ -188,7 +197,7 @@ class Workload:
             return None
         if node.excuse and not all(other.lists(node) for other in self._trusted()):
             return None
-        self._note(f"{what}: {node}")
+        self._lose(node, what)
         self._site.steal(node, is_copy=is_copy)
         return node
 
@@ -223,7 +232,7 @@ class Workload:
         if node is None or not folders:
             return
         folder, certificate = random.choice(folders), node.certificate
-        self._note(f"{what}: {node}")
+        self._lose(node, what)
         self._site.replace_folder(node, {name: folder[name] for name in folder if keeps_identity or name != IDENTITY})
         if node.certificate != certificate:
             node.excuse = "it has lost its key"
