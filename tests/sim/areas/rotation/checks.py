@@ -49,6 +49,8 @@ class Checks:
         self._ending: set[bytes] = set()
         """The keys that have ended the earlier ones on some node."""
         self._before: dict[Node, tuple[Generations, NodeList | None]] = {}
+        self._unchecked: set[Node] = set()
+        """The nodes that have not started with their new folder. A backup's keys may be newer than its list."""
         self._finished_s: dict[tuple[Node, bytes], float] = {}
         self._sealed_secrets: defaultdict[bytes, set[bytes]] = defaultdict(set)
         """By master key: the ids of the secrets that it has ever sealed."""
@@ -59,6 +61,7 @@ class Checks:
     def after_new_folder(self, node: Node) -> None:
         """Forget what this node had: it is new, was put back or was restored."""
         self._finished_s = {place: at_s for place, at_s in self._finished_s.items() if place[0] is not node}
+        self._unchecked.add(node)
         self._note(node)
 
     def after_write(self, process: Process) -> None:
@@ -70,9 +73,18 @@ class Checks:
         self._check_stages(process)
         if node.nodes is not None:
             self._check_list(process, nodes, node.nodes)
+        if node not in self._unchecked:
+            self.check_exclusions(node)
         for thief in self.thieves:
             if thief.node is node:
                 self.steal(thief, node.generations)
+
+    def check_exclusions(self, node: Node) -> None:
+        """Check that a node lists no key that it knows to be excluded. From now on, each of its writes must keep that."""
+        self._unchecked.discard(node)
+        for generation in node.generations.all:
+            if node.nodes is not None and node.nodes.without_serials(generation.excluded) != node.nodes:
+                self.fail(f"{node} has {generation.id}, and lists a key which that excludes")
 
     def _note(self, node: Node) -> None:
         self._before[node] = (node.generations, node.nodes)
@@ -118,9 +130,6 @@ class Checks:
         node = process.node
         if nodes.is_closed and not process.is_agent and before is not None and not before.is_closed:
             self.forced.append(nodes)
-        for generation in node.generations.all:
-            if nodes.without_serials(generation.excluded) != nodes:
-                self.fail(f"{node} has {generation.id}, and lists a key which that excludes")
         for number, entry in nodes.entries.items():
             if entry.is_shut_out and number not in self.condemned:
                 self.fail(f"{node} has shut out n{number}, which nobody has asked for")

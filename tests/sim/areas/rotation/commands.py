@@ -111,12 +111,18 @@ class Operator:
         await self.run(node, "finish", lambda _: end_earlier_keys(self._site.exchange(node)))
 
     async def restore_keys(self, node: Node, recovery_key: RecoveryKey) -> bool:
-        """Add the deposits of the store to the node's keys."""
+        """Add the store's deposits to the node's keys, as `ringstead restore` does. All rightful nodes must answer."""
 
         async def body(store: Store) -> bool:
             generations = node.generations
             for deposit in await read_deposits(store.store):
                 generations = deposit.added_to(generations, recovery_key)
+            has_later_keys = len(generations.all) > len(node.generations.all)
+            if generations.is_rotated and node.nodes is not None and (has_later_keys or not node.nodes.is_closed):
+                met = await self._site.exchange(node).until_level()
+                if any(other is not node and other.number not in met for other in self._site.rightful):
+                    raise RingsteadError("an agent does not answer")
+                node.files.change(lambda known: removal.only_met(known, met))
             node.files.add_generations(generations)
             return True
 

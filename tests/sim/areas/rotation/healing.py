@@ -13,7 +13,7 @@ from ringstead.node.keys.rotation import Order
 from ringstead.settings.key_generations import Stage
 from tests.sim.areas.rotation.commands import Operator
 from tests.sim.areas.rotation.data import ENCRYPTIONS, Data, accepts_token
-from tests.sim.areas.rotation.nodes import IDENTITY, Folder, Node
+from tests.sim.areas.rotation.nodes import IDENTITY, KEYS, Folder, Node
 from tests.sim.areas.rotation.site import Site
 from tests.sim.world import Violation, grid
 
@@ -66,12 +66,16 @@ class Healing:
         for node in nodes:
             node.is_on, node.excuse = False, "its backup is old" if is_old else ""
             site.checks.condemned.add(node.number)
-            site.replace_folder(node, {name: text for name, text in backup[node].items() if name != IDENTITY})
+            own = {name: text for name, text in backup[node].items() if name != IDENTITY}
+            site.replace_folder(node, {**own, KEYS: backup[nodes[0]][KEYS]})  # a backup has only its maker's keys
         for node in self._random.sample(nodes, len(nodes)):
             node.is_on = True
             await trio.sleep(grid(self._random.uniform(3.5, 10)))
-        if not await self._operator.restore_keys(self._random.choice(nodes), recovery_key):
-            raise Violation("the deposited keys can't be restored")
+        on = self._random.choice(nodes)
+        if not await self._operator.restore_keys(on, recovery_key):
+            await self._settle()
+            if not await self._operator.restore_keys(on, recovery_key):
+                raise Violation("the deposited keys can't be restored")
         await self._settle()
         await self._data.check(site.rightful)
 

@@ -127,6 +127,7 @@ class Site:
         node, store = process.node, Store(self.devices, process.node)
         exchange = self.exchange(node)
         node.files.ensure_identity()
+        self.checks.check_exclusions(node)
         await catch_up(exchange)
         keeper = KeyKeeper(exchange, store.read_confirmed, store.agreed_s if node.is_rightful else lambda: None)
         records: list[Record] = []
