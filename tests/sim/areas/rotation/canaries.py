@@ -56,7 +56,7 @@ _THEFTS = ("theft", "break-in", "cut")
 _CUTS = ("cut", "crash", "finish")
 CANARIES = (
     Canary("a key seals before a majority has it", (3,), replaced=_without_majority, kinds=_CUTS),
-    Canary("nobody asks who knows a key", (7,), replaced=_forgetting_who_knows, kinds=_THEFTS),
+    Canary("nobody asks who knows a key", (3,), replaced=_forgetting_who_knows, kinds=_THEFTS),
     Canary("an old list undoes a revocation", (1,), replaced=_taking_the_others_entry, kinds=_THEFTS),
     Canary("an old copy revives an ended key", (2,), replaced=_taking_the_others_end, kinds=_CUTS),
     Canary("the keyring keeps its secrets", (1,), replaced=_keeping_secrets, kinds=_THEFTS),
