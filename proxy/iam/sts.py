@@ -139,6 +139,8 @@ class Sts:
             "DurationSeconds", _HOUR_S, SESSION_S_MIN, _HOUR_S if is_chained else role.session_s_max
         )
         session = tags.applied_to(_session(signer.origin, context, life_s))
+        if signer.user.session is not None:  # a forged session must not outlive its key through a chain
+            session = replace(session, cluster_key=signer.user.session.cluster_key)
         return self._role_credentials(session, directory, role, parameters)
 
     async def assume_role_with_web_identity(self, parameters: Parameters, context: Context) -> Result:

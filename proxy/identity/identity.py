@@ -336,12 +336,15 @@ class Identity:
                             return user
             raise BadCredentials("wrong user or password")
 
-    def issue_token(self, user: User, life_s: int | None = None) -> tuple[str, int]:
+    def issue_token(self, user: User, life_s: int | None = None, *, parent: str = "") -> tuple[str, int]:
         """A token for `user` in their project, and for how many seconds it is good.
 
         One with its own `life_s` is meant to be handed on: it is bound to the project and to the user's present role.
+        `parent` is the token with which the user asks. The new one ends with its cluster key. Raises BadCredentials.
         """
         token = self.new_token(user)
+        if parent:
+            token = replace(token, cluster_key=self.signer.open(parent.encode(), 0).cluster_key)
         if life_s is not None:
             token = replace(token, expires_s=token.issued_s + life_s, role=user.role)
         elif user.project == user.home and not (user.reader or user.guest):
@@ -624,8 +627,13 @@ class Identity:
             ) from None
 
     def has_old_secret(self, record: UserRecord, access_key: str) -> bool:
-        """Whether one of a record's access keys was sealed before the present generation of the cluster key."""
-        return not self._secrets.is_present(dict(record.secret_keys)[access_key], access_key.encode())
+        """Whether one of a record's access keys was sealed under a known cluster key that is not the present one."""
+        sealed, name = dict(record.secret_keys)[access_key], access_key.encode()
+        try:
+            self._secrets.open(sealed, name)
+        except SecretUnreadable:
+            return False
+        return not self._secrets.is_present(sealed, name)
 
     def _key_pair(self, access_key: str | None, secret_key: str | None) -> tuple[str, str]:
         """The pair as given, or one that is made up."""

@@ -5,7 +5,8 @@ each have a user of that name; `UserStore.named` chooses.
 
 Invariants:
 - An unknown user, a disabled user and a wrong password are the same error.
-- A token obtained with another expires with it. One from an application credential never leaves its project.
+- A token obtained with another expires with it, and with its cluster key.
+- One from an application credential never leaves its project.
 - A trust's token expires with the trust, and can't be exchanged for another.
 """
 

@@ -71,6 +71,8 @@ class Session:
     narrows_user: bool = False
     """It has no role, and may do only what both its user and its session policies allow. With a `name` it is a federated
     user's. Version 0.2 would ignore such policies, so this field makes it refuse the token."""
+    cluster_key: bytes = field(default=b"", repr=False)
+    """The key that opened it, or the session that it was obtained with. Empty: the present one. It is not in the token."""
 
     @property
     def is_narrowed(self) -> bool:
@@ -98,19 +100,21 @@ class SessionTokens:
         """New credentials. The caller checks the token against TOKEN_BYTES_MAX."""
         access_key = TEMPORARY_KEY_PREFIX + base64.b32encode(self._random_bytes(10)).decode()
         salt = self._random_bytes(16)
-        cipher, secret = _derive(self._keys.present(), access_key, salt)
+        key = self._keys.of(session.cluster_key) if session.cluster_key else self._keys.present()
+        cipher, secret = _derive(key, access_key, salt)
         fields = {name: value for name, value in asdict(session).items() if value or name not in _LATER_FIELDS}
+        del fields["cluster_key"]
         sealed = cipher.encrypt(_NONCE, zlib.compress(json.dumps(fields).encode()), None)
         return TemporaryCredentials(access_key, secret, base64.urlsafe_b64encode(salt + sealed).rstrip(b"=").decode())
 
     def open(self, access_key: str, token: bytes) -> tuple[Session, str] | None:
         """The session and its secret key; None unless this cluster issued the token for this access key."""
-        for key in self._keys.accepted():
+        for cluster_key in self._keys.keys().accepted:
             with suppress(InvalidTag, ValueError, TypeError):
                 raw = base64.b64decode(token + b"=" * (-len(token) % 4), b"-_", validate=True)
-                cipher, secret = _derive(key, access_key, raw[:16])
+                cipher, secret = _derive(self._keys.of(cluster_key), access_key, raw[:16])
                 fields = json.loads(zlib.decompress(cipher.decrypt(_NONCE, raw[16:], None)))
-                return Session(Origin(**fields.pop("origin")), **fields), secret
+                return Session(Origin(**fields.pop("origin")), **fields, cluster_key=cluster_key), secret
         return None
 
 

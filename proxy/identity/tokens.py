@@ -12,7 +12,7 @@ from __future__ import annotations
 import base64
 import hmac
 import struct
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import msgpack
@@ -50,10 +50,15 @@ class Token:
     trust_id: str = ""
     """If it is for a trust. The user and the stamp above are the trustee's."""
     trustor_stamp: bytes = field(default=b"", repr=False)
+    cluster_key: bytes = field(default=b"", repr=False, compare=False)
+    """The key that verified it, or the token that it was obtained with. Empty: the present one. It is not in the text."""
 
 
 class TokenSigner:
-    """Turns tokens into text and back. A token counts until the key that signed it has ended."""
+    """Turns tokens into text and back. A token counts until the key that signed it has ended.
+
+    One that was obtained with another is signed with that one's key. So a forged token can't outlive the key of its forger.
+    """
 
     def __init__(self, key: bytes | Derived[bytes]) -> None:
         self._keys = key if isinstance(key, Derived) else Derived(key, bytes)
@@ -67,26 +72,31 @@ class TokenSigner:
             version = 3 if scope else 2
             rest = msgpack.packb((token.user_id, token.role, token.project, token.id, *origin, *scope))
         body = _HEAD.pack(version, token.expires_s, token.stamp) + rest
-        signature = _signature(self._keys.present(), body)
+        key = self._keys.of(token.cluster_key) if token.cluster_key else self._keys.present()
+        signature = _signature(key, body)
         return (_PREFIX + base64.urlsafe_b64encode(signature + body).rstrip(b"=")).decode()
 
     def open(self, text: bytes, now_s: float) -> Token:
         """A token that this cluster signed and that has not expired. Raises BadCredentials."""
         raw = _decoded(text)
         signature, body = raw[:_SIGNATURE_BYTES], raw[_SIGNATURE_BYTES:]
-        if len(body) > _HEAD.size and self._is_signed(body, signature):
+        if len(body) > _HEAD.size and (cluster_key := self._key_of(body, signature)) is not None:
             version, expires_s, stamp = _HEAD.unpack_from(body)
             if version == 1 and expires_s > now_s:
                 user_id = body[_HEAD.size :].decode()
-                return Token(user_id, stamp, expires_s, user_id.partition(":")[0])
+                return Token(user_id, stamp, expires_s, user_id.partition(":")[0], cluster_key=cluster_key)
             if version in (2, 3) and expires_s > now_s:
                 user_id, role, *rest = msgpack.unpackb(body[_HEAD.size :], use_list=False)
                 fields: list[Any] = [*rest[:6], role and ProjectRole(role), *rest[6:]]
-                return Token(user_id, stamp, expires_s, *fields)
+                return replace(Token(user_id, stamp, expires_s, *fields), cluster_key=cluster_key)
         raise BadCredentials("the token is not valid")
 
-    def _is_signed(self, body: bytes, signature: bytes) -> bool:
-        return any(hmac.compare_digest(signature, _signature(key, body)) for key in self._keys.accepted())
+    def _key_of(self, body: bytes, signature: bytes) -> bytes | None:
+        """Return the accepted cluster key that made a signature, if one did."""
+        for cluster_key in self._keys.keys().accepted:
+            if hmac.compare_digest(signature, _signature(self._keys.of(cluster_key), body)):
+                return cluster_key
+        return None
 
 
 def _signature(key: bytes, body: bytes) -> bytes:

@@ -26,6 +26,7 @@ from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
+from ringstead_common.cluster_keys import ClusterKeys
 from tests.proxy.s3.client import Answer, S3Client
 from tests.support.small_cluster import CLUSTER_KEY
 
@@ -64,13 +65,13 @@ def trusting(principal: str, **more) -> str:
 class Proxy:
     """One worker with caches of its own. `ahead_s` moves the clocks by which they and sessions expire."""
 
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: ObjectStore, keys: bytes | ClusterKeys = CLUSTER_KEY) -> None:
         self.store = store
         self.ahead_s = 0.0
         self.documents: dict[str, object] = {}
         """What issuers publish, by URL."""
         self.fetched: list[str] = []
-        self.identity = Identity(store, CLUSTER_KEY, lambda: time.time() + self.ahead_s, monotonic=lambda: self.ahead_s)
+        self.identity = Identity(store, keys, lambda: time.time() + self.ahead_s, monotonic=lambda: self.ahead_s)
         self.iam = IamApp(store, self.identity, Issuers([ISSUER], self._fetch, lambda: self.ahead_s))
         self.s3 = S3App(
             store, self.identity, S3Settings(settle_s=0), operations=replication_operations(store, self.identity)

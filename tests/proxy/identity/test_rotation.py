@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from proxy.identity.identity import KNOWN_S, Identity, origin_of
+from proxy.identity.logins import Logins
 from proxy.identity.sessions import Session
 from proxy.identity.users import BadCredentials, CorruptRecord
 from tests.proxy.store.records.site import Site, site_of
@@ -37,6 +38,22 @@ async def test_a_token_counts_until_its_key_ends(site: Site) -> None:
     lagging = RotatingKeys()
     lagging.stage()
     assert (await Identity(store, lagging).by_token(new)).name == "ada"
+
+
+async def test_an_exchanged_token_ends_with_the_key_of_the_first(site: Site) -> None:
+    keys = RotatingKeys()
+    identity = Identity(site.small.store, keys)
+    logins, user = Logins(identity), (await identity.add_user("p", "ada")).user
+    old, _ = identity.issue_token(user, life_s=2**31)
+    keys.rotate()
+    new, _ = identity.issue_token(user)
+    of_old, of_new = [logins.text(await logins.by_token(each)) for each in (old, new)]
+    of_old = logins.text(await logins.by_token(of_old))
+    assert await identity.login(of_old)
+    keys.end_earlier()
+    with pytest.raises(BadCredentials):
+        await identity.login(of_old)
+    assert await identity.login(of_new)
 
 
 async def test_a_session_counts_until_its_key_ends(site: Site) -> None:

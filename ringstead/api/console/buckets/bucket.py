@@ -64,7 +64,7 @@ def client_of(visit: Visit, name: str = "") -> BucketClient:
     backend = visit.backend
 
     def credentials(life_s: int, page_origin: str) -> TemporaryCredentials:
-        now_s, login = int(backend.clock()), backend.identity.issue_token(visit.user, life_s=life_s)[0]
+        now_s, login = int(backend.clock()), visit.issue_token(visit.user, life_s)
         session = Session(Origin(login=login), now_s, now_s + life_s, page_origin=page_origin)
         return backend.identity.session_tokens.issue(session)
 
@@ -167,7 +167,7 @@ class Bucket:
         visit, s3 = self.visit, client_of(self.visit)
         if not all(value.isprintable() for value in headers.values()):
             raise Refused("Remove the control characters.")
-        token = visit.backend.identity.issue_token(visit.user, life_s=300)[0]
+        token = visit.issue_token(visit.user, life_s=300)
         sent = {name.encode(): value.encode() for name, value in {**headers, "x-auth-token": token}.items()}
         target = f"/v1/{quote(self.settings.account)}/{quote(self.name)}".encode()
         request = Request("POST", target, sent, EMPTY_BODY, s3.address, s3.request_id, s3.scheme, s3.tls_version)

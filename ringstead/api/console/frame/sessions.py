@@ -5,7 +5,9 @@ user's profile, so a copy of the cookie ends too.
 
 Rejected: a stored record for each session. Nobody could sign in while the disks are full, which is when they need to.
 
-Invariant: the CSRF token depends on session and project. A tab that still shows one project can't act on another.
+Invariants:
+- The CSRF token depends on session and project. A tab that still shows one project can't act on another.
+- A renewed cookie is sealed with the cluster key that opened the earlier one, so a forged one ends with that key.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from __future__ import annotations
 import base64
 import hmac
 import secrets
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
 import orjson
@@ -30,6 +32,8 @@ RENEW_S: Final = 60
 """The cookie's time of last activity is updated at most this often."""
 ENDED_MAX: Final = 200
 """A user who has signed out more often within LIFE_S is signed out everywhere."""
+_SEALING_PURPOSE: Final = b"ringstead console sessions 1"
+_COOKIE: Final = "session"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +45,8 @@ class Session:
     generation: int
     began_s: float
     active_s: float
+    cluster_key: bytes = field(default=b"", repr=False)
+    """The key that opened the cookie. Empty: the present one. It is not in the cookie."""
 
     def has_ended(self, profile: ConsoleProfile) -> bool:
         """Whether its user has signed it out."""
@@ -52,7 +58,8 @@ class Sessions:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._sealer = Sealer(backend.key, b"ringstead console sessions 1", for_clients=True)
+        self._sealer = Sealer(backend.key, _SEALING_PURPOSE, for_clients=True)
+        self._cookie_sealers = Derived(backend.key, lambda key: Sealer(key, _SEALING_PURPOSE))
         self._csrf_keys = Derived(backend.key, lambda key: hmac.digest(key, b"ringstead console csrf 1", "sha256"))
         self.profiles = ConsoleProfiles(backend.store, backend.key)
         mark = hmac.digest(backend.keys().first, b"ringstead console cookie", "sha256")
@@ -67,10 +74,9 @@ class Sessions:
 
     async def resume(self, cookie: str) -> tuple[Session, User] | None:
         """The session of a cookie; None if it is none of ours or has ended. Raises StoreError."""
-        fields = self.unseal(cookie, "session")
-        if fields is None:
+        session = self._open(cookie)
+        if session is None:
             return None
-        session = Session(**fields)
         if self._backend.clock() >= min(session.began_s + LIFE_S, session.active_s + IDLE_S):
             return None
         try:
@@ -78,6 +84,18 @@ class Sessions:
         except BadCredentials:
             return None
         return None if session.has_ended(await self.profiles.get(user)) else (session, user)
+
+    def cookie(self, session: Session) -> str:
+        """Return the cookie that holds a session."""
+        fields = asdict(session)
+        cluster_key = fields.pop("cluster_key") or self._backend.keys().present
+        return _seal(self._cookie_sealers.of(cluster_key), fields, _COOKIE)
+
+    def _open(self, cookie: str) -> Session | None:
+        for cluster_key in self._backend.keys().accepted:
+            if fields := _unseal(self._cookie_sealers.of(cluster_key), cookie, _COOKIE):
+                return Session(**fields | {"cluster_key": cluster_key})
+        return None
 
     async def end(self, session: Session, user: User) -> None:
         """End a session on every machine, within seconds. Raises StoreError."""
@@ -100,14 +118,22 @@ class Sessions:
 
     def seal(self, value: object, purpose: str) -> str:
         """A value that the browser keeps for us, and can neither read nor change."""
-        return base64.urlsafe_b64encode(self._sealer.seal(orjson.dumps(value), purpose.encode())).decode().rstrip("=")
+        return _seal(self._sealer, value, purpose)
 
     def unseal(self, text: str, purpose: str) -> Any:
         """The reverse; None for anything that was not sealed for this purpose."""
-        try:
-            return orjson.loads(self._sealer.open(base64.urlsafe_b64decode(text + "=="), purpose.encode()))
-        except (ValueError, SecretUnreadable):
-            return None
+        return _unseal(self._sealer, text, purpose)
+
+
+def _seal(sealer: Sealer, value: object, purpose: str) -> str:
+    return base64.urlsafe_b64encode(sealer.seal(orjson.dumps(value), purpose.encode())).decode().rstrip("=")
+
+
+def _unseal(sealer: Sealer, text: str, purpose: str) -> Any:
+    try:
+        return orjson.loads(sealer.open(base64.urlsafe_b64decode(text + "=="), purpose.encode()))
+    except (ValueError, SecretUnreadable):
+        return None
 
 
 def _csrf_token(key: bytes, session: Session, project: str) -> str:

@@ -260,7 +260,7 @@ def _set_cookie(visit: Visit, response: Response) -> None:
     secure = _is_secure(visit)
     response.set_cookie(
         _cookie_name(visit),
-        visit.sessions.seal(visit.session, "session") if visit.session else "",
+        visit.sessions.cookie(visit.session) if visit.session else "",
         max_age=None if visit.session else 0,
         path="/" if secure else f"{ROOT}/",
         secure=secure,

@@ -67,6 +67,12 @@ class Visit(Inputs):
             raise Refused("Sign in first.", 401)
         return self.authenticated
 
+    def issue_token(self, user: User, life_s: int | None = None) -> str:
+        """Return a token that ends no later than the cluster key of this session's. See `Identity.issue_token`."""
+        if self.session is None:
+            raise Refused("Sign in first.", 401)
+        return self.backend.identity.issue_token(user, life_s, parent=self.session.token)[0]
+
     @property
     def project(self) -> str:
         return self.user.project

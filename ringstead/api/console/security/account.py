@@ -102,7 +102,7 @@ async def change_password(visit: Visit) -> Done:
     await by_password(visit, visit.user.full_name)
     changed = await identity.set_password(visit.user.full_name, password, own_stamp=visit.user.stamp)
     assert visit.session is not None
-    visit.session = replace(visit.session, token=identity.issue_token(replace(visit.user, stamp=changed.stamp))[0])
+    visit.session = replace(visit.session, token=visit.issue_token(replace(visit.user, stamp=changed.stamp)))
     return Done("Changed the password")
 
 

@@ -150,5 +150,5 @@ async def switch_project(visit: Visit) -> Done:
     if user is None or user.stamp != visit.user.stamp:
         raise Refused(f"You have no role in project {project}.", 403, field="project")
     assert visit.session is not None
-    visit.authenticated, visit.session = user, replace(visit.session, token=identity.issue_token(user)[0])
+    visit.authenticated, visit.session = user, replace(visit.session, token=visit.issue_token(user))
     return Done(f"Switched to project {project}", go=url("/"))

@@ -36,6 +36,7 @@ async def alices_client(api):
     scope = {"type": "http", "scheme": "http", "path": "/", "headers": [(b"host", b"localhost")]}
     visit = Visit(Request(scope), api.backend, {})
     visit.authenticated = await api.backend.identity.show_user("demo:alice")
+    visit.session = visit.sessions.begin(visit.user, await visit.sessions.profiles.get(visit.user))
     s3 = client_of(visit, "photos")
     await s3.ask("PUT")
     return s3
