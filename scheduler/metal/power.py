@@ -45,6 +45,12 @@ async def check_known(tools: Tools, machine: MachineRecord) -> None:
         )
 
 
+async def check_may_join(services: MachineServices) -> None:
+    """Raise WrongStateForThis if a new system would get no join token. Call it before a node is stopped or overwritten."""
+    if reason := await services.why_not_invite():
+        raise WrongStateForThis(reason)
+
+
 async def stop_if_allowed(
     tools: Tools,
     machine: MachineRecord,

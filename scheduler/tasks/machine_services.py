@@ -83,6 +83,10 @@ class MachineServices(Protocol):
         """Say why the system disk of a host that is down may have the last copy of a ring disk; empty if it has not."""
         ...
 
+    async def why_not_invite(self) -> str:
+        """Say why the cluster's keys allow no join token for a machine now; empty if they do."""
+        ...
+
     async def invite(self, *, replaces: str = "", reinstalls: str = "") -> tuple[str, ...]:
         """Make join tokens with one new secret, for a few nodes that answer. RequestError if the named node is running."""
         ...

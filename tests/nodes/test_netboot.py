@@ -236,7 +236,9 @@ def test_installations_go_on_through_a_rotation(tmp_path: Path) -> None:
         assert (downloads(both_cas, new_system), downloads(both_cas, old_system)) == (True, False)
         assert downloads(authorities(), new_system)
 
+        assert ask_site(site, one, ClusterMachineServices.why_not_invite) == ""
         one.run("node", "revoke", "n2", "--yes")
+        assert "could still forge a login" in ask_site(site, one, ClusterMachineServices.why_not_invite)
         with pytest.raises(RequestError, match="could still forge a login"):
             ask_site(site, one, ClusterMachineServices.invite)
 

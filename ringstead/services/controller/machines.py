@@ -164,6 +164,14 @@ class ClusterMachineServices:
         permission = controllers_without(controllers, [member.place.address], has_store=True)
         return "" if permission.may_stop else permission.reason
 
+    async def why_not_invite(self) -> str:
+        with _explained():
+            try:
+                check_may_invite(self._settings.cluster_key_file)
+            except RingsteadError as error:
+                return str(error)
+        return ""
+
     async def invite(self, *, replaces: str = "", reinstalls: str = "") -> tuple[str, ...]:
         key_file = self._settings.cluster_key_file
         with _explained():

@@ -9,6 +9,7 @@ Invariants:
   a failure that has touched nothing.
 - A node gets no image and is not erased. A node that is running is not installed again.
 - A host's old system is not overwritten while it may have the last copy of a disk on the ring.
+- No node's system is written while it would get no join token.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from scheduler.metal.config_drive import ROOM_BYTES, open_drives
 from scheduler.metal.disks import Consent, check_still_empty
 from scheduler.metal.join_plan import JoinPlanner
 from scheduler.metal.machines import node_of, record_inventory
+from scheduler.metal.power import check_may_join
 from scheduler.metal.tasks import marks
 from scheduler.metal.tasks.stage import POLL_S, SILENT_S_MAX, MachineStage, Silence, action
 from scheduler.placement.claim import Claim
@@ -119,6 +121,7 @@ async def install_node(stage: MachineStage) -> Outcome:
     """Have the installer write a node's system and format its data disks, and wait until it has."""
 
     async def order(inventory: Inventory) -> Order:
+        await check_may_join(stage.services)
         setup = stage.data.setup or NodeSetup()
         nodes = await stage.services.nodes()
         service = await stage.services.boot_service()

@@ -33,7 +33,7 @@ from scheduler.metal.machines import (
     node_of,
     release_address,
 )
-from scheduler.metal.power import check_known, services_of
+from scheduler.metal.power import check_known, check_may_join, services_of
 from scheduler.metal.tasks import marks
 from scheduler.networks.layout import read_port
 from scheduler.records import store
@@ -423,6 +423,7 @@ async def _planner(subject: _IdleMachine, erase_devices: Sequence[str], replaces
         raise WrongStateForThis(
             f"the disks of machine {machine.name} are unknown; run `ringstead machine inspect` first"
         )
+    await check_may_join(services_of(subject.context.tools))
     planner = JoinPlanner(machine, machine.hardware.inventory, subject.nodes, subject.service, erase_devices, replaces)
     if own := planner.own:
         await subject.context.read(lambda connection: _check_empty(connection, own.name))

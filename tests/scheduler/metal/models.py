@@ -44,6 +44,7 @@ class ModelSite:
     numbers: itertools.count = field(default_factory=lambda: itertools.count(4))
     is_up: bool = True
     ring_doubt: str = ""
+    invitation_refusal: str = ""
     served: Counter[str] = field(default_factory=Counter)
 
     async def _answer(self) -> None:
@@ -71,6 +72,10 @@ class ModelSite:
     async def why_last_copies(self, node):
         await self._answer()
         return self.ring_doubt
+
+    async def why_not_invite(self):
+        await self._answer()
+        return self.invitation_refusal
 
     async def invite(self, *, replaces="", reinstalls=""):
         await self._answer()

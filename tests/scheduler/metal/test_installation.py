@@ -363,6 +363,28 @@ async def test_a_host_keeps_its_system_disk_while_no_host_reports_a_ring_disk(
     assert not (await rig.join("a", **wanted)).record.fault
 
 
+async def test_no_system_is_overwritten_while_it_would_get_no_token(rig: Rig, autojump_clock) -> None:
+    """The plan and its approval are refused, and so is a task that had begun."""
+    model = await rig.enrol("a")
+    await rig.join("a", zone="z4", data_disks=("a-HDD1",))
+    plan, before = await rig.ask(machines.PlanJoin("a")), dict(model.disks)
+    join = machines.JoinMachine("a", plan.setup, plan.key)
+    rig.site.invitation_refusal = "n2 was removed"
+    for request in (machines.PlanJoin("a"), join):
+        assert "n2 was removed" in str(await rig.attempt(request))
+
+    async def refuse_after_the_restart() -> None:
+        await rig.until(lambda: not rig.site.members[model.node].is_up)
+        rig.site.invitation_refusal = "n2 was removed"
+
+    rig.site.invitation_refusal = ""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(refuse_after_the_restart)
+        refused = (await rig.do(join)).record
+    assert "n2 was removed; its system is unchanged" in refused.fault
+    assert (refused.state, model.disks) == (MachineState.NODE, before)
+
+
 async def test_another_system_disk_waits_for_no_node(rig: Rig, autojump_clock) -> None:
     """The old one stays as it is."""
     await a_node_without_a_device(rig, "reinstalled", is_host=True)
