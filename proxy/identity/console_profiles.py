@@ -15,7 +15,7 @@ from typing import Final
 
 import orjson
 
-from proxy.identity.key_marks import mark_of
+from proxy.identity.key_marks import is_old_mark, mark_of
 from proxy.identity.profiles import without_empty
 from proxy.identity.users import CorruptRecord, User
 from proxy.store.cache import Cache
@@ -66,7 +66,7 @@ class ConsoleProfile:
 
     def has_old_app(self, keys: KeySet) -> bool:
         """Whether it has an authenticator app that was set up before the present generation of the cluster key."""
-        return bool(self.totp_secret) and self.totp_mark != _totp_mark(keys, self.totp_secret)
+        return bool(self.totp_secret) and is_old_mark(keys, self.totp_secret.encode(), bytes.fromhex(self.totp_mark))
 
     def signed_out(self) -> ConsoleProfile:
         """The profile with all sessions ended."""

@@ -9,6 +9,7 @@ Invariant: a cluster that has never rotated stores no mark.
 from __future__ import annotations
 
 import hmac
+from dataclasses import replace
 from typing import Final
 
 from ringstead_common.cluster_keys import KeySet
@@ -29,6 +30,11 @@ def marked_salt(keys: KeySet, random: bytes) -> bytes:
     return random + mark_of(keys, random)
 
 
+def is_old_mark(keys: KeySet, value: bytes, mark: bytes) -> bool:
+    """Whether a known key other than the present one made this mark. An unknown key may be a newer one."""
+    return any(mark == mark_of(replace(keys, present=key), value) for key in keys.known[1:])
+
+
 def is_old_salt(keys: KeySet, salt: bytes) -> bool:
     """Whether a hash with this salt was made before the present generation."""
-    return salt != marked_salt(keys, salt[:SALT_BYTES])
+    return is_old_mark(keys, salt[:SALT_BYTES], salt[SALT_BYTES:])

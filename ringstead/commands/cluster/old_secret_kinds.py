@@ -65,6 +65,11 @@ SIGNAL_URLS: Final = OldSecretKind(
     "`ringstead key cluster expire signal-urls`; then `ringstead stack show STACK` has the new ones",
     "They get new secrets. Alarms follow; guests and other programs that have an old URL need the new one.",
 )
+RECOVERY_KEY: Final = OldSecretKind(
+    "recovery-key",
+    "The recovery key, whose backups can be forged with an old keyring",
+    "`ringstead key recovery create --replace`; keep the old paper for earlier backups",
+)
 REMOTES: Final = OldSecretKind(
     "remotes", "Keys of remotes", "make new keys there, then `ringstead remote add NAME URL --replace`"
 )
@@ -117,6 +122,7 @@ EXPIRABLE: Final = (
 )
 KINDS: Final = (
     *EXPIRABLE,
+    RECOVERY_KEY,
     REMOTES,
     SOURCES,
     EVENT_TARGETS,

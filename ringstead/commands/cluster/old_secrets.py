@@ -2,7 +2,9 @@
 
 Only secrets that are older than the present cluster key are listed, so the list shrinks as the operator replaces them.
 
-Invariant: expiring locks no operator out. These commands need no user's credentials, nor do those that make new ones.
+Invariants:
+- Expiring locks no operator out. These commands need no user's credentials, nor do those that make new ones.
+- Secrets are expired by the key that they were listed by, and only while the cluster has no newer one.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from ringstead.commands.running import ask_running, has_cloud
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
+    from proxy.store.store import ObjectStore
     from ringstead.commands.cluster.old_stored_secrets import OldStoredSecrets
     from ringstead.settings.key_generations import Generations
 
@@ -40,6 +43,8 @@ _NO_CONTROLLER: Final = (
 class Findings:
     """The old secrets of a cluster."""
 
+    generations: Generations
+    """The keys by which they were judged."""
     secrets: OldSecrets = field(default_factory=dict)
     is_rotated: bool = True
     is_complete: bool = True
@@ -80,8 +85,7 @@ def expire(names: tuple[str, ...], yes: bool, data: Path, config: Path | None) -
     generations = _generations(data, config)
     if not generations.is_rotated:
         raise UsageError("the cluster key was never rotated; run `ringstead key cluster rotate` first")
-    if generations.newest is not generations.present:  # other nodes may seal with the newest one already
-        raise UsageError("a rotation is unfinished; run `ringstead key cluster rotate` first")
+    _check_finished(generations)
     if not yes and not _is_terminal():
         raise UsageError("expiring can't be undone; confirm it with --yes")
     findings = _find(data, config)
@@ -93,7 +97,7 @@ def expire(names: tuple[str, ...], yes: bool, data: Path, config: Path | None) -
         if kind not in findings.secrets:
             click.echo(f"{kind.name}: none is older than the cluster key")
         elif yes or _confirm(kind, findings):
-            _expire(kind, len(findings.secrets[kind]), data, config)
+            _expire(kind, findings, data, config)
 
 
 def report_and_offer(data: Path, config: Path | None = None) -> None:
@@ -103,7 +107,7 @@ def report_and_offer(data: Path, config: Path | None = None) -> None:
     left = []
     for kind in findings.kinds:
         if kind.expiry and _is_terminal() and _confirm(kind, findings):
-            _expire(kind, len(findings.secrets[kind]), data, config)
+            _expire(kind, findings, data, config)
         else:
             left.append(kind)
     _print_expire_command(left)
@@ -137,28 +141,60 @@ def _generations(data: Path, config: Path | None) -> Generations:
     return load_key_generations(Target(data, config).settings().cluster_key_file)
 
 
+def _check_finished(generations: Generations) -> None:
+    """Raise UsageError if a key is staged. Other nodes may seal with it already."""
+    if generations.newest is not generations.present:
+        raise UsageError("a rotation is unfinished; run `ringstead key cluster rotate` first")
+
+
+def _check_unchanged(listed: Generations, data: Path, config: Path | None) -> None:
+    """Raise RingsteadError if a rotation has begun or ended on this node since the secrets were listed."""
+    generations = _generations(data, config)
+    _check_finished(generations)
+    if generations.present.id != listed.present.id:
+        raise RingsteadError("the cluster key has changed since the list was made; see `ringstead key cluster secrets`")
+
+
+async def _check_has_all_keys(store: ObjectStore, generations: Generations) -> None:
+    """Raise RingsteadError if this node has missed a rotation."""
+    from ringstead.control_data.key_deposits import missing_ids, read_deposits
+
+    if missing := missing_ids(await read_deposits(store), generations):
+        raise RingsteadError(
+            f"this node lacks the cluster key {', '.join(missing)}, so it can't tell which secrets are old; "
+            "see `ringstead key cluster status`, or use another node"
+        )
+
+
 def _find(data: Path, config: Path | None) -> Findings:
     generations = _generations(data, config)
     if generations.present is generations.first:
-        return Findings(is_rotated=False)
-    stored = _with_stored(data, config, lambda stored: stored.find())
+        return Findings(generations, is_rotated=False)
+    stored = _with_stored(data, config, generations, lambda stored: stored.find())
     earlier = _ask_controller(data, config, "ListEarlierSecrets")
     if earlier is None:
-        return Findings(stored, is_complete=not has_cloud(data, config))
-    return Findings({**stored, **_by_kind(earlier)})
+        return Findings(generations, stored, is_complete=not has_cloud(data, config))
+    return Findings(generations, {**stored, **_by_kind(earlier)})
 
 
-def _with_stored(data: Path, config: Path | None, work: Callable[[OldStoredSecrets], Awaitable[T]]) -> T:
-    """Run `work` with the old secrets of a running cluster's store. Raises RingsteadError."""
-    from ringstead.commands.access import Target
+def _with_stored(
+    data: Path, config: Path | None, generations: Generations, work: Callable[[OldStoredSecrets], Awaitable[T]]
+) -> T:
+    """Run `work` with the old secrets of a running cluster's store, as these keys judge them. Raises RingsteadError."""
+    from proxy.identity.identity import Identity
+    from ringstead.commands.access import Target, with_store
     from ringstead.commands.cluster.old_stored_secrets import OldStoredSecrets
-    from ringstead.commands.identities import with_identity
     from ringstead.one_machine.layout import DataDirectory
 
     directory = DataDirectory(Target(data, config).settings().ring_file.parent)
-    present = _generations(data, config).present
+    keys = generations.key_set()
+
+    async def run(store: ObjectStore) -> T:
+        await _check_has_all_keys(store, generations)
+        return await work(OldStoredSecrets(Identity(store, lambda: keys), generations.present, directory))
+
     try:
-        return with_identity(data, config, lambda identity: work(OldStoredSecrets(identity, present, directory)))
+        return with_store(data, config, run)
     except OSError as error:
         raise RingsteadError(f"{error.filename or directory.path}: {error.strerror}") from error
 
@@ -192,9 +228,13 @@ def _name_of(secret: Mapping[str, str]) -> str:
     return f"{secret['name']} in project {secret['project']}" if secret["project"] else secret["name"]
 
 
-def _expire(kind: OldSecretKind, count: int, data: Path, config: Path | None) -> None:
+def _expire(kind: OldSecretKind, findings: Findings, data: Path, config: Path | None) -> None:
     """Expire one kind, and say how to get new ones."""
+    from ringstead.commands.access import with_store
+
+    _check_unchanged(findings.generations, data, config)
     if kind is kinds.SIGNAL_URLS:
+        with_store(data, config, lambda store: _check_has_all_keys(store, findings.generations))
         _expire_signal_urls(data, config)
         return
 
@@ -202,8 +242,8 @@ def _expire(kind: OldSecretKind, count: int, data: Path, config: Path | None) ->
         await stored.expire(kind)
         return stored.credentials.path if stored.credentials.exists() else None
 
-    credentials_file = _with_stored(data, config, work)
-    click.echo(f"{kind.name}: expired {count:,}; proxies notice within seconds")
+    credentials_file = _with_stored(data, config, findings.generations, work)
+    click.echo(f"{kind.name}: expired {len(findings.secrets[kind]):,}; proxies notice within seconds")
     if kind is not kinds.CREDENTIALS:
         _print_line("For new ones: ", kind.renewal)
     elif credentials_file is not None:

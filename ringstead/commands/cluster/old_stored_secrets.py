@@ -1,7 +1,7 @@
 """Finds the secrets in the store that are older than the present cluster key, and expires those that are Ringstead's.
 
-A secret is old if its seal does not open under the present key, or if it lacks that key's mark (see `key_marks`).
-Keys of temporary URLs have neither, so the time of their last write decides.
+A secret that can be expired is old if an earlier key opens its seal, or made its mark (see `key_marks`). One of an unknown
+key may be newer, and stays. Keys of temporary URLs and the site key have neither, so the time of their last write decides.
 
 Invariant: expiring looks at each secret again inside its conditional write, where there is one. So it spares what a user has
 renewed meanwhile, and can be repeated.
@@ -27,6 +27,7 @@ from proxy.migration.sources import unseal
 from proxy.reports.notifier import Notifier
 from proxy.sites.registry import SEALING_PURPOSE, Registry
 from proxy.store.bucket_settings.settings import SOURCE, TEMP_URL_KEYS
+from proxy.store.encryption.recovery_key import current_site_key, site_secrets
 from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.listings.catalogs import is_live, items_of
 from proxy.store.model import (
@@ -78,6 +79,7 @@ class OldStoredSecrets:
         await for_each(await self._users(), partial(self._find_of_user, found), _READS_AT_ONCE)
         await for_each(await self._places(), partial(self._find_in_place, found), _READS_AT_ONCE)
         await self._find_logins(found)
+        await self._find_recovery_key(found)
         if not found[kinds.CREDENTIALS] and await self.credentials.needs_renewal():
             found[kinds.CREDENTIALS].append(str(self.credentials.path))
         return {kind: sorted(names) for kind, names in found.items() if names}
@@ -221,7 +223,19 @@ class OldStoredSecrets:
         }
 
     def _old_temp_url_keys(self, items: dict[str, tuple[str, int]]) -> list[str]:
-        return [name for name in TEMP_URL_KEYS if name in items and items[name][1] <= self._present.active_s]
+        return [name for name in TEMP_URL_KEYS if name in items and self._is_old_time(items[name][1])]
+
+    def _is_old_time(self, written_s: int) -> bool:
+        """Whether it may be from before the rotation. One that was made while the clocks disagreed has no time."""
+        return not self._present.active_s or written_s <= self._present.active_s
+
+    # --------------------------------------------------------------------------------------------------- recovery key
+
+    async def _find_recovery_key(self, found: dict[OldSecretKind, list[str]]) -> None:
+        keyring = (await self._store.keys.stored(certain=True)).keyring
+        site_key = current_site_key(keyring)
+        if site_key is not None and self._is_old_time(site_secrets(keyring)[-1].created_us // 1_000_000):
+            found[kinds.RECOVERY_KEY].append(site_key.recovery_id)
 
     # ------------------------------------------------------------------------------------------------- other servers
 

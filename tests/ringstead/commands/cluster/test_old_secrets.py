@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -22,15 +22,18 @@ from proxy.reports.notifier import Notifier
 from proxy.reports.senders import Endpoint
 from proxy.sites.registry import SEALING_PURPOSE, Registry
 from proxy.store.bucket_settings.settings import SOURCE
+from proxy.store.encryption.recovery_key import RecoveryKey
 from proxy.store.encryption.sealing import SecretUnreadable
 from proxy.store.model import SourceUnavailable, Unavailable
 from ringstead.alerts.records import AlertRecords
 from ringstead.alerts.settings import AlertTarget
+from ringstead.commands.access import with_store
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cluster import old_secret_kinds as kinds
 from ringstead.commands.cluster import old_secrets
 from ringstead.commands.cluster.old_stored_secrets import OldStoredSecrets
 from ringstead.commands.cluster.users import user
+from ringstead.control_data.key_deposits import deposit_keys
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.one_machine.up import parse_exports, render_exports
 from ringstead.settings.cluster_key import load_key_generations, write_private
@@ -185,6 +188,40 @@ async def test_old_keys_of_temporary_urls_are_removed(setting: Setting) -> None:
     assert kinds.TEMP_URL_KEYS not in await setting.old().find()
 
 
+async def test_all_keys_of_temporary_urls_are_old_if_the_rotation_has_no_time(setting: Setting) -> None:
+    await setting.identity.store.create_account("AUTH_default", {"meta:temp-url-key": "old"})
+    setting.rotate()
+    timeless = replace(setting.keys.generations.present, active_s=0)
+    old = OldStoredSecrets(setting.identity, timeless, DataDirectory(setting.folder))
+    assert await old.find() == {kinds.TEMP_URL_KEYS: ["AUTH_default"]}
+    await old.expire(kinds.TEMP_URL_KEYS)
+    assert await setting.identity.store.account_metadata("AUTH_default") == {}
+
+
+async def test_the_recovery_key_is_listed_until_it_is_replaced(setting: Setting) -> None:
+    old, new = (RecoveryKey(letter * 20).site_key(bytes(16)) for letter in (b"o", b"n"))
+    await setting.identity.store.keys.set_site_key(old, replaces=None)
+    setting.rotate()
+    assert await setting.old().find() == {kinds.RECOVERY_KEY: [old.recovery_id]}
+    await setting.identity.store.keys.set_site_key(new, replaces=old)
+    assert await setting.old().find() == {}
+
+
+async def test_secrets_of_an_unknown_key_are_not_old(setting: Setting) -> None:
+    setting.rotate()
+    ahead = RotatingKeys()
+    ahead.rotate()
+    ahead.rotate()
+    identity = Identity(setting.identity.store, ahead)
+    made = await identity.add_user("p", "ada")
+    await Members(identity).create_credential(await identity.by_password("p:ada", made.password), "new")
+    before = await identity.users.read("p:ada")
+    assert await setting.old().find() == {}
+    for kind in kinds.EXPIRABLE:
+        await setting.expire(kind)
+    assert await identity.users.read("p:ada") == before
+
+
 async def test_logins_at_other_servers_stay_readable_and_are_listed_until_replaced(setting: Setting) -> None:
     store, keys, stolen = setting.identity.store, setting.keys, setting.keys().present
     registry = Registry(store.records, setting.identity.sealer(SEALING_PURPOSE))
@@ -324,5 +361,43 @@ def test_the_commands_list_offer_and_expire(tmp_path: Path, monkeypatch: pytest.
         cluster.stop()
         assert cluster.start().log_in()
         assert len(controller.send(ListEarlierSecrets(), typed=True)) == 3
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.cluster
+def test_nothing_is_expired_by_a_key_that_is_not_the_newest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = TestCluster(tmp_path / "data").start()
+    try:
+        key_file = DataDirectory(cluster.data).key_file
+        first = load_key_generations(key_file).first.key
+        keys, ahead = RotatingKeys(first, key_file), RotatingKeys(first)
+        key_file.with_name("tls").mkdir(exist_ok=True)
+        keys.rotate()
+        ahead.rotate()
+        ahead.rotate()
+        expire = ("credentials", "--data", str(cluster.data))
+        offer = click.Command("offer", callback=lambda: old_secrets.report_and_offer(cluster.data))
+        monkeypatch.setattr(old_secrets, "_is_terminal", lambda: True)
+
+        def error_after(meanwhile: Callable[[], object], command: click.Command, *arguments: str) -> str:
+            def confirm(*_: object, **__: object) -> bool:
+                meanwhile()
+                return True
+
+            monkeypatch.setattr(click, "confirm", confirm)
+            return call(command, arguments).error
+
+        def deposit_ahead() -> None:
+            with_store(cluster.data, None, lambda store: deposit_keys(store, ahead.generations))
+
+        lacks = f"lacks the cluster key {ahead.generations.present.id}"
+        assert lacks in error_after(deposit_ahead, old_secrets.expire, *expire)
+        assert lacks in call(old_secrets.expire, (*expire, "--yes")).error
+        assert lacks in call(offer, ()).error
+        keys.rotate()
+        assert "has changed since" in error_after(keys.rotate, old_secrets.expire, *expire)
+        assert "unfinished" in error_after(keys.stage, offer)
+        assert len(old_secrets.report_as_json(cluster.data)["secrets"][0]["names"]) == 2
     finally:
         cluster.stop()
