@@ -111,9 +111,8 @@ class KeyFiles:
         """
         with self._locked():
             nodes = load_node_list(self.key_file)
-            names = (
-                [] if nodes is not None else [self.member.place.address, *further]
-            )  # only nodes without a list check them
+            # Only nodes without a list check the names in a certificate.
+            names = [self.member.place.address, *further] if nodes is None else []
             if not is_identity_for(self.tls.identity, names):
                 if nodes is not None:
                     authority = self._authority().certificate()
