@@ -105,7 +105,7 @@ class Knowledge:
         nodes = self.nodes
         for generation in self.generations.all:
             nodes = nodes.without_serials(generation.excluded)
-        if not nodes.is_closed and self._may_enter(nodes):
+        if self.certificate and not nodes.is_closed and self._may_enter(nodes):
             nodes = nodes.with_certificate(self.number, self.certificate)
         return replace(self, nodes=nodes)
 

@@ -105,3 +105,12 @@ async def test_a_node_that_was_revoked_before_it_was_listed_needs_a_new_key(tmp_
     spread = await admit(first, 3, address_of(3), away.files.tls.own_certificate())
     assert spread.reached == [2, 3]
     assert nodes.exchanges[2].files.read().nodes.entries[3].has_ended(stolen)
+
+
+def test_a_node_without_its_key_leaves_an_open_list_readable(tmp_path: Path) -> None:
+    """An entry without a certificate would keep the node from starting again."""
+    files = Nodes(tmp_path, 3).exchanges[1].files
+    before = files.read().nodes
+    files.tls.identity.unlink()
+    files.change(lambda known: known)
+    assert files.read().nodes == before
