@@ -44,6 +44,14 @@ class Checker:
         self.endpoints = list(endpoints)
         self.seen: Counter[str] = Counter()
 
+    def before_each_request(self, work: Callable[[], object]) -> None:
+        """Call it before the first request."""
+
+        def before_send(**_: object) -> None:
+            work()
+
+        self._session.events.register("before-send.s3", before_send)
+
     def call(self, endpoint: str, work: Callable[[Any], Any]) -> Any:
         """Do something with an S3 client, from the clients' machine."""
         return self._inside(lambda: work(self._client(endpoint)))

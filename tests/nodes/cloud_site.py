@@ -113,11 +113,13 @@ class CloudNode:
 
 
 class CloudSite:
-    """`nodes` are n1, n2 and n3, in zones 1, 2 and 3."""
+    """`nodes` are n1, n2 and n3, in zones 1, 2 and 3. `spares` are further machines, which have not joined."""
 
     def __init__(self, hosts: TestHosts) -> None:
         self.hosts = hosts
-        self.nodes = [CloudNode(host, number) for number, host in enumerate(hosts.hosts, 1)]
+        machines = [CloudNode(host, number) for number, host in enumerate(hosts.hosts, 1)]
+        self.nodes = machines[:3]
+        self.spares = machines[3:]
         self.key = hosts.folder / "key"
         options = ("-Fnone", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null")
         self.ssh = (
@@ -133,17 +135,21 @@ class CloudSite:
     def form(self) -> None:
         """Found the cluster, and join the others."""
         one, *others = self.nodes
-        for node in self.nodes:
+        for node in (*self.nodes, *self.spares):
             add_service_user(node.host, 64900 + node.number)
             node.before_start(node)
             (self.hosts.folder / f"disk{node.number}").mkdir()
         options = f"--compute --bridge {BRIDGE} {SMALL} {_GUEST_SERVICES} {shlex.join(QUICK)}"
         said = one(f"node init --address {one.address} --zone z1 {options} {self.hosts.folder}/disk1")
         for node, line in zip(others, re.findall(r"ringstead (node join .*)", said), strict=True):
-            disk = f"{SMALL} {self.hosts.folder}/disk{node.number}"
-            node(line.replace("ADDRESS", node.address).replace("DISK...", disk))
+            self.join(node, line)
         one("node apply --yes --wait")
         until(lambda: "ring" in one("volume storage list", None).split(), "the hosts have the ring", poll_s=2)
+
+    def join(self, node: CloudNode, line: str) -> None:
+        """Run a printed `node join` on a machine, with its address and disk."""
+        disk = f"{SMALL} {self.hosts.folder}/disk{node.number}"
+        node(line.replace("ADDRESS", node.address).replace("DISK...", disk))
 
     def add_guest(self, options: str = "", memory: str = "128M") -> None:
         """The manual's private network, with SERVER at FLOATING."""
@@ -190,16 +196,18 @@ class CloudSite:
 
     def print_logs(self) -> None:
         """pytest shows this if a test has failed."""
-        for node in self.nodes:
+        for node in (*self.nodes, *self.spares):
             for path in sorted(node.state.glob("logs/*")):
                 if text := path.read_text(errors="replace")[-12_000:]:
                     print(f"--- {node.name} {path.name}\n{text}")
 
 
 @contextmanager
-def open_cloud_site(before_start: Callable[[CloudNode], None] = lambda node: None) -> Iterator[CloudSite]:
+def open_cloud_site(
+    before_start: Callable[[CloudNode], None] = lambda node: None, *, spare_count: int = 0
+) -> Iterator[CloudSite]:
     """A formed cluster without servers. `before_start` gets each machine at each boot, before its node starts."""
-    with TestHosts(3, agents=False) as hosts:
+    with TestHosts(3 + spare_count, agents=False) as hosts:
         site = CloudSite(hosts)
         try:
             for node in site.nodes:
