@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Final
 
 from proxy.monitoring.health.names import listed
-from proxy.monitoring.health.verdict import Level
+from proxy.monitoring.health.verdict import HealthVerdict, Level
+from ring.topology import Device
 from ringstead.node.certificates import fingerprint
 from ringstead.node.keys.knowledge import Knowledge
 from ringstead.node.record import Record
 from ringstead.processes.findings import Finding
 from ringstead.settings.key_generations import Stage
+from storage_node.wire.operations import Statistics
 
 UNLISTED: Final = "node-unlisted"
 CLUSTER_KEY: Final = "cluster-key"
@@ -25,6 +28,18 @@ def key_findings(known: Knowledge, record: Record | None, answering: set[int], *
         text = "the other nodes do not accept this one"
         return [Finding(Level.FAILING, text, f"run `{command}` on one of them", UNLISTED, f"n{known.number}")]
     return [*_of_list(known, record, answering), *_of_cluster_key(known)]
+
+
+def while_shut_out(
+    verdict: HealthVerdict, devices: Iterable[tuple[Device, Statistics | None]], known: Knowledge
+) -> HealthVerdict:
+    """Take the advice to start nodes out of the verdict, if all that are down are shut out."""
+    nodes = known.nodes
+    shut_out = {address for number, (address, _) in nodes.addresses.items() if nodes.has_shut_out(number)}
+    down = {device.node for device, figures in devices if figures is None}
+    if not down or not down <= shut_out or not verdict.advises_removal:
+        return verdict
+    return replace(verdict, detail="", advises_removal=False)
 
 
 def _of_list(known: Knowledge, record: Record | None, answering: set[int]) -> Iterator[Finding]:

@@ -38,7 +38,7 @@ from ringstead.control_data.scheduled.report import CONTROL_BACKUP, BackupReport
 from ringstead.health import drives
 from ringstead.health import findings as found
 from ringstead.health.controllers import Controller, controller_findings
-from ringstead.health.keys import CLUSTER_KEY, UNLISTED, key_findings
+from ringstead.health.keys import CLUSTER_KEY, UNLISTED, key_findings, while_shut_out
 from ringstead.health.machines import ASK_S_MAX, Machines, ask_machines
 from ringstead.node.controllers.choice import MANUAL, survives_a_node
 from ringstead.node.pending import Pending, pending_changes
@@ -187,8 +187,14 @@ def _judged(cluster: Cluster, store: StoreFacts, machines: Machines) -> Health:
     closed = [one for one in machines.members if one.number in machines.hosts.maintenance]
     shown += map(found.of_maintenance, closed)
     store = replace(store, verdict=found.during_maintenance(store.verdict, devices, closed))
+    if machines.keys is not None:
+        store = replace(store, verdict=while_shut_out(store.verdict, devices, machines.keys))
     objects = of_objects_only(with_clocks(store.verdict, clocks), shown)
-    verdict, others = with_findings(_unless_refused(objects, machines), shown)
+    verdict, others = with_findings(objects, shown)
+    if machines.is_refused and (refusal := next((one for one in shown if one.kind == UNLISTED), None)):
+        # All else would blame the other nodes for being down.
+        verdict = replace(verdict, level=refusal.level, text=refusal.text, remedy=refusal.remedy, detail="")
+        others = []
 
     # The verdict speaks of these already.
     implied = [found.of_node_down(member) for address, member in down.items() if address in holders]
@@ -283,13 +289,6 @@ def _cloud_findings(ring: Ring, machines: Machines, cloud: CloudHealth | None) -
     elif news.get("active") and "answer" not in news and not figures:
         yield found.of_unknown_servers()
     yield from found.job_findings(machines.jobs or ())
-
-
-def _unless_refused(verdict: HealthVerdict, machines: Machines) -> HealthVerdict:
-    """Return the verdict, or an empty one on a node that the others refuse: it would blame them for being down."""
-    if machines.keys is None or not machines.is_refused:
-        return verdict
-    return replace(verdict, level=Level.WELL, text="", remedy="", detail="")
 
 
 def _unknown(store: StoreFacts, machines: Machines, cloud: CloudHealth | None) -> Iterator[str]:

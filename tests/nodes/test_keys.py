@@ -115,7 +115,10 @@ def test_a_stolen_node_is_shut_out_and_returns_with_another_key(tmp_path: Path) 
             assert ways_in(site, copy, one) == ways_in(site, copy, two) == set()
             with pytest.raises(RingsteadError, match="has expired"):
                 site.client.run(lambda: protocol.ask_with_token(unused, {"do": "settings"}))
-            assert "revoked n3 still knows the present cluster key" in two.run("status", code=None)
+            said = two.run("status", code=None)
+            assert "revoked n3 still knows the present cluster key" in said
+            assert "start it" not in said
+            assert [node["shut_out"] for node in two.json("node", "list")["nodes"]] == [False, False, True]
             assert "which has both CAs" in two.run("key", "cluster", "rotate")
             checker.until_written(6)
         assert set(checker.seen) <= {"acknowledged", "read"}, checker.seen
@@ -125,7 +128,7 @@ def test_a_stolen_node_is_shut_out_and_returns_with_another_key(tmp_path: Path) 
 
         until((three.state / "node.unlisted").exists)
         until(lambda: keys_of(three)["fingerprint"] != old_key)
-        (command,) = set(re.findall(r"ringstead (node admit n3\s+\w{40})", three.run("status", code=None)))
+        (command,) = re.findall(r"ringstead (node admit n3 \w{40})", three.run("status", code=None).splitlines()[0])
         assert "has another key" in one.run("node", "admit", "n3", old_key, code=1)
         one.run(*command.split())
         assert keys_of(three)["present"] == keys_of(one)["present"]

@@ -291,7 +291,8 @@ def _print_list(findings: Findings, names_max: int | None) -> None:
     elif not findings.secrets:
         click.echo("No listed secret is older than the cluster key.")
     else:
-        click.echo("Whoever had an earlier cluster key, or a node's disks, could read these secrets. Replace them.")
+        text = "Whoever had an earlier cluster key, or a node's disks, could read these secrets. Replace them."
+        click.echo(wrap_after_label(text, 0))
     for kind in findings.kinds:
         names = findings.secrets[kind]
         shown = ", ".join(names[:names_max])
@@ -303,7 +304,8 @@ def _print_list(findings: Findings, names_max: int | None) -> None:
         _print_line("Renew: ", kind.renewal)
     if findings.is_rotated:
         click.echo()
-        click.echo("Also replace the secrets in the nodes' settings, such as LDAP's password and your own TLS keys.")
+        text = "Also replace the secrets in the nodes' settings, such as LDAP's password and your own TLS keys."
+        click.echo(wrap_after_label(text, 0))
     if not findings.is_complete:
         print_note(_NO_CONTROLLER, "warning")
 

@@ -28,6 +28,7 @@ from ringstead.settings.config import split_port
 from ringstead.settings.node_list import Address, NodeList
 
 STORE_S_MAX: Final = 10.0
+KNOWS_KEY: Final = "It knows the cluster key until `ringstead key cluster rotate`."
 _FINGERPRINT: Final = re.compile(f"[0-9a-f]{{{2 * PIN_BYTES}}}")
 
 
@@ -159,6 +160,7 @@ def shut_out_dead(node: Node, member: Member) -> None:
     if spread is None:
         print_note(f"the old machine of {member.name} is shut out only after `ringstead upgrade finish`")
     else:
+        print_note(f"the old machine of {member.name} is shut out. {KNOWS_KEY}")
         say_spread(spread, f"still accept the old machine of {member.name}")
 
 

@@ -17,7 +17,7 @@ from ring.device_classes import class_text, weight_of
 from ring.topology import Device
 from ringstead.commands.figures import parse_rate, size_text
 from ringstead.commands.move_conditions import follow_move
-from ringstead.commands.node.admission import shut_out_dead
+from ringstead.commands.node.admission import KNOWS_KEY, shut_out_dead
 from ringstead.commands.node.session import (
     change_record,
     connected,
@@ -27,7 +27,7 @@ from ringstead.commands.node.session import (
     this_node,
 )
 from ringstead.commands.options import DEVICE_CLASS, RateCommand, bodies_only_option, json_option
-from ringstead.commands.output import count_text, print_table, zone_text
+from ringstead.commands.output import count_text, print_note, print_table, zone_text
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.approval import Survey
 from ringstead.node.controllers.choice import AUTOMATIC
@@ -155,6 +155,8 @@ def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, 
     _carry_out(node, found, members, yes, rate)
     if not disk and member.number not in (node.member.number, *found.reports):  # one that runs stops by itself first
         shut_out_dead(node, member)
+    elif not disk and node.tls.node_list.exists():
+        print_note(f"the other nodes shut {member.name} out within a minute. {KNOWS_KEY}")
     if wait:
         _wait(node)
     click.echo(f"{f'{disk} of {member}' if disk else member} has left the cluster.")

@@ -70,11 +70,11 @@ def rotate(now: bool, grace_s: int | None, without: tuple[str, ...], yes: bool, 
     node = _this_node()
     follow_record(node)
     node.keys.read()
-    question = "All sessions end, and clients fail until they trust the new CA. Go ahead?"
-    if now and not yes and sys.stdin.isatty() and not click.confirm(question, err=True):
-        raise RingsteadError("nothing was changed")
-    interrupted = "the rotation is not finished; run the same command again"
-    with Progress(quiet=as_json, fit=True, on_interrupt=interrupted) as progress:
+    if now:
+        _confirm("All sessions end, and clients fail until they trust the new CA. Go ahead?", yes=yes)
+    with Progress(
+        quiet=as_json, fit=True, on_interrupt="the key is not rotated yet; run the same command again"
+    ) as progress:
         spread, is_backed_up = _rotate(node, 0 if now else grace_s or GRACE_S, without, progress)
         node.write_certificates()  # the supervisor does that within a second, but a script may copy ca.pem at once
         progress.on_interrupt = "the key is rotated; `ringstead key cluster secrets` lists what is left to renew"
@@ -89,6 +89,12 @@ def rotate(now: bool, grace_s: int | None, without: tuple[str, ...], yes: bool, 
         print_note(text)
     click.echo()
     old_secrets.report_and_offer(node.directory.path)
+
+
+def _confirm(question: str, *, yes: bool) -> None:
+    """Ask on a terminal, and raise RingsteadError at a no. A script has asked for it by name, and must not be held up."""
+    if not yes and sys.stdin.isatty() and not click.confirm(question, err=True):
+        raise RingsteadError("nothing was changed")
 
 
 class _Store:
@@ -165,14 +171,19 @@ def _say_result(node: Node, *, is_backed_up: bool) -> None:
 
 
 @cluster.command()
-def finish() -> None:
+@click.option("-y", "--yes", is_flag=True, help="Don't ask.")
+def finish(yes: bool) -> None:
     """End old tokens and certificates before their time. Clients must trust the new CA by then."""
     node = _this_node()
+    if node.keys.read().generations.next_end_s is not None:
+        _confirm("Old sessions end, and clients that trust only the old CA fail. Go ahead?", yes=yes)
     spread = run_command(lambda: end_earlier_keys(exchange_of(node.directory.key_file)))
     if not node.keys.read().generations.is_rotated:
         raise UsageError("the cluster key was never rotated; `ringstead key cluster rotate` does that")
     node.write_certificates()
-    click.echo("Only tokens and certificates of the present key count.")
+    click.echo(
+        wrap_after_label(f"Old tokens and certificates have ended. Clients need the CA in {node.tls.authority}.", 0)
+    )
     say_spread(spread, "still accept old tokens")
 
     async def remember(registry: Registry, _: Cluster) -> None:
@@ -193,7 +204,7 @@ def status(as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(described))
         return
-    rows = [[each["id"], each["made"] or "", each["state"], each["ends"] or ""] for each in described["keys"]]
+    rows = [[each["id"], each["made"] or "unknown", each["state"], each["ends"] or ""] for each in described["keys"]]
     columns = ("key", "made", "state", "counts until")
     print_table(columns, rows, left=columns)
     if described["nodes"]:
@@ -209,7 +220,10 @@ def status(as_json: bool) -> None:
         click.echo(wrap_after_label(text, 0))
     if described["known_to"]:
         names = listed(described["known_to"], "and")
-        text = f"A removed machine of {names} knows the present key; `ringstead key cluster rotate` replaces it."
+        command = (
+            "ringstead key cluster rotate --now" if described["known_to_revoked"] else "ringstead key cluster rotate"
+        )
+        text = f"A removed machine of {names} knows the present key; `{command}` replaces it."
         click.echo(wrap_after_label(text, 0))
 
 
@@ -224,6 +238,7 @@ def _describe(node: Node) -> dict[str, Any]:
         "keys": [_describe_key(each, generations) for each in generations.all],
         "nodes": _describe_nodes(known) if known else [],
         "known_to": [f"n{number}" for number in known.who_knows_present()] if known else [],
+        "known_to_revoked": known is not None and bool(known.who_knows_present(only_revoked=True)),
     }
 
 
@@ -262,6 +277,7 @@ def _time_text(time_s: int) -> str:
 def _this_node() -> Node:
     if not node_file().exists():
         raise UsageError(
-            "only a cluster of nodes rotates its key; `ringstead node init --from DIR` makes one of `ringstead up`"
+            f"this machine is no node ({node_file()} is missing), and only nodes rotate their key; "
+            "`ringstead node init --from DIR` converts a cluster of `ringstead up`"
         )
     return this_node()

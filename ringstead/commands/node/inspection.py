@@ -23,6 +23,7 @@ from ringstead.node.approval import Survey
 from ringstead.node.planning import holders
 from ringstead.node.record import Member, canonical
 from ringstead.settings.config import ProxyConfig
+from ringstead.settings.node_list import NodeList
 from ringstead_common.waiting import pause
 
 EXIT_NO: Final = 3
@@ -32,9 +33,10 @@ EXIT_NO: Final = 3
 @json_option
 def list_(as_json: bool) -> None:
     """List nodes with their versions, disks and hypervisors."""
-    found = survey(this_node())
+    here = this_node()
+    found, known = survey(here), here.keys.find()
     placed = holders(found.rings)
-    nodes = [_describe(found, member, placed) for member in found.record.members]
+    nodes = [_describe(found, member, placed, known.nodes if known else None) for member in found.record.members]
     rollout = found.record.rollout
     approved = [disk for member in rollout.members for disk in member.devices()] if rollout else found.rings[0].disks
     pending = set(approved) != {disk for member in found.record.members for disk in member.devices()}
@@ -48,7 +50,10 @@ def list_(as_json: bool) -> None:
     rows = []
     for node in nodes:
         cells = [*(node[name] or "" for name in own), "yes" if node["controller"] else ""]
-        cells[own.index("state")] += ", maintenance" * node["maintenance"]
+        if node["shut_out"]:
+            cells[own.index("state")] = "shut out"
+        if node["maintenance"]:
+            cells[own.index("state")] += ", maintenance"
         cells += [node["host"]] * len(host)
         if not node["disks"]:
             rows.append([*cells, *[""] * (4 + len(classes))])
@@ -69,7 +74,7 @@ def _class_text(disk: dict[str, Any]) -> str:
     return ", ".join(filter(None, (disk["class"], "bodies only" * disk["bodies_only"])))
 
 
-def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]:
+def _describe(found: Survey, member: Member, placed: Set[int], nodes: NodeList | None) -> dict[str, Any]:
     report = found.reports.get(member.number)
     return {
         "node": member.name,
@@ -77,6 +82,7 @@ def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]
         "zone": member.place.zone_name,
         "state": "up" if report else "down",
         "maintenance": member.number in found.maintenance,
+        "shut_out": nodes is not None and nodes.has_shut_out(member.number),
         "version": report and report.version,
         "controller": report and report.controller,
         "host": found.host_state(member),
