@@ -63,6 +63,9 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
         note_home(directory)
         remove_stale_sockets(directory)
         _prepare_keys(node)
+        if node.left_file.exists():
+            say(left_text(node))
+            return
         shape = node.write_services()
         servers = stack.enter_context(up.fork_servers(loads, say))  # late, so that the pages touched above are shared
         logs.set_up(up.SUPERVISOR, file=directory.logs_dir / f"{up.SUPERVISOR}.log")
@@ -72,7 +75,7 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
 
 
 def _prepare_keys(node: Node) -> None:
-    """Write the node's certificates, by what the other nodes know now. Raises RingsteadError if it has left meanwhile.
+    """Write the node's certificates, by what the other nodes know now. It may learn that it has left.
 
     This comes before any service starts, so that none accepts a node that was shut out, or uses a key that has ended.
     """
@@ -80,8 +83,6 @@ def _prepare_keys(node: Node) -> None:
     before = node.keys.find()
     with one_failure():
         trio.run(catch_up, exchange_of(node.directory.key_file, node.member))
-    if node.left_file.exists():
-        raise ConfigError(left_text(node))
     if node.keys.find() != before:
         node.write_certificates()
 
