@@ -24,7 +24,7 @@ READING: Final = frozenset({
     "alarm history", "notify alerts test", "stack events", "database certificate", "database log", "database settings",
     "network trace", "node agent", "node may-stop", "node run", "node run-network", "notify test", "rebalance",
     "rebalance watch", "server log", "server place", "server ssh", "task wait", "usage", "volume storage", "zone lose",
-    "machine log", "key recovery check",
+    "machine log", "key recovery check", "key cluster secrets",
 })  # fmt: skip
 CHANGING: Final = frozenset({
     "backup recover", "backup restore", "backup scan", "backup verify", "controller promote", "device accept-loss",
@@ -48,10 +48,11 @@ CHANGING: Final = frozenset({
     "machine abort", "machine approve", "machine deploy", "machine inspect", "machine join", "machine undeploy",
     "machine check", "machine image", "machine netboot off", "machine netboot on",
     "backup control resume", "backup control run",
+    "key cluster expire", "key cluster finish", "key cluster rotate", "node admit", "node revoke",
     # These hand out keys or access.
     "backup cluster", "database export", "key backup", "node token", "server console",
 })  # fmt: skip
-ON_THIS_NODE: Final = ("node ", "machine image", "machine netboot ")
+ON_THIS_NODE: Final = ("node ", "machine image", "machine netboot ", "key cluster rotate", "key cluster finish")
 """How the commands begin that take no `--data`, because they are about this machine's node."""
 READING_WITH_ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "backup compare": ("target", "verify", "objects"),

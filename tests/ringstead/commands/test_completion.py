@@ -81,7 +81,7 @@ def node(filled_cluster):
     ("line", "expected"),
     [
         ("ser", ["serve", "server"]),
-        ("node a", ["add-compute", "add-disk", "apply"]),
+        ("node a", ["add-compute", "add-disk", "admit", "apply"]),
         ("user create bob --ro", ["--role"]),
         ("server create web --wait --storage ", ["local", "shared", "ring"]),
         ("server create web --storage = l", ["local"]),
