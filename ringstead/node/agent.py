@@ -410,8 +410,15 @@ class Agent:
     async def _check_return(self, member: Member, disks: list[KeptDisk]) -> None:
         from replicator.memory import Memory  # few agents ever need it
 
-        directory = self._node.directory
-        if await protocol.ask_reports([member], directory.key_file) or await self._registry.has_answering_disk(member):
+        directory, at = self._node.directory, member.place
+        is_running = (
+            await self._keys.exchange.ask_standing(
+                (at.address, at.port), member.number
+            )  # as a stranger: it is shut out
+            or await protocol.ask_reports([member], directory.key_file)
+            or await self._registry.has_answering_disk(member)
+        )
+        if is_running:
             raise RingsteadError(f"{member} is still running; stop it, or join this machine as a new node")
         memory = Memory(directory.path / "daemons-memory.json")
         check_kept(member, disks, lambda device: memory.of(device).uuids)
