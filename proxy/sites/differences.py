@@ -31,7 +31,7 @@ class Finding(StrEnum):
     SAME = "same"
     MISSING = "missing"
     DELETING = "being deleted"
-    """Only a repair finds this: it came from the target, and a rule there has yet to replicate its deletion."""
+    """Only a repair finds this: the target has deleted it, and a rule there has yet to replicate its deletion."""
     CONTENT = "other content"
     METADATA = "other metadata"
     TAGS = "other tags"
@@ -114,6 +114,8 @@ async def _repair(ledger: Ledger, target: Target, key: bytes, item: Item, findin
         if not (permit := await target.ask_permit(key, item)):
             return Finding.DELETING
         await ledger.record(key, doubted(target.state, item, None).gone_at_origin(permit))
+    elif finding is Finding.MISSING and item.copy is not None and await target.is_deleting(key, item):
+        return Finding.DELETING
     await mark_outdated(ledger, Compared(key, item.info.version, finding))
     return finding
 

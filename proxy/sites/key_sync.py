@@ -129,7 +129,11 @@ class KeySync:
         return replace(item, info=replace(item.info, metadata={**item.info.metadata, REPLICA_UPDATE: mark}))
 
     async def _find_lost(self, key: bytes, history: History, listed: Listed) -> None:
-        """A lost copy is sent again, unless it came from the target or somebody has written over it there."""
+        """Have lost copies sent again.
+
+        Not so a version that came from the target, that somebody has written over there, or whose deletion there is
+        still being replicated. Its row is marked as in doubt.
+        """
         target = self._target
         for item in target.expected(key, wanted(self._link, key, history)):
             is_theirs = came_from(target.state, item.info)
@@ -138,7 +142,8 @@ class KeySync:
                 continue
             null = None if target.state.versioning else listed.get(NULL)
             # An older object there means that the target was restored to an earlier state.
-            if is_theirs or (null is not None and null.modified_us >= microseconds(item.written)):
+            is_replaced = null is not None and null.modified_us >= microseconds(item.written)
+            if is_theirs or is_replaced or await target.is_deleting(key, item):
                 history.copies[item.version] = await self._doubt(key, item, copy)
             else:
                 await self._ledger.forget(key, item.version)

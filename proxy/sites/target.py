@@ -106,12 +106,23 @@ class Target(ABC):
 
     async def ask_permit(self, key: bytes, item: Item) -> int:
         """The permit to send back a version that came from there, or 0 while a rule there replicates its deletion."""
+        permit = await self._permit(key, item)
+        if permit is None:
+            raise SiteError("the remote runs an older Ringstead, which can't take its own versions back; upgrade it")
+        return permit
+
+    async def is_deleting(self, key: bytes, item: Item) -> bool:
+        """Whether a rule there has yet to replicate the deletion of this version. Only Ringstead can tell."""
+        if not self.state.id:
+            return False
+        return await self._permit(key, item) == 0
+
+    async def _permit(self, key: bytes, item: Item) -> int | None:
+        """Ask for a version's permit. Returns None if the remote's release has no permits."""
         question = f"{REFILL} {id_of(item.written)} {'marker' if item.info.delete_marker else 'object'}"
         reply = await self.client.request("HEAD", key, headers={REPLICA_HEADER.decode(): question}, accept=(404, 405))
         word, _, permit = reply.headers.get(REPLICA_HEADER.decode(), "").partition(" ")
-        if word != PERMIT:
-            raise SiteError("the remote runs an older Ringstead, which can't take its own versions back; upgrade it")
-        return parse_id(permit)
+        return parse_id(permit) if word == PERMIT else None
 
     def name_of(self, key: bytes) -> ObjectName:
         """The key at the source."""

@@ -5,7 +5,7 @@ deletion that is still on its way there, and a repeated upload could undo a late
 
 Idea: an operator's repair first asks here for a *permit*, which is the timestamp of the version's tombstone. There is none
 while a link of this bucket still has to pass the deletion on. The upload carries the permit, and a later tombstone refuses
-it. No clock of the other site is involved.
+it. No clock of the other site is involved. A comparison asks too, before it sends a lost copy of its own version again.
 
 Rejected: sending versions back in every comparison. With a rule in each direction, that would undo all deletions daily.
 

@@ -1,4 +1,4 @@
-"""A second site sends versions back to the bucket that they came from."""
+"""A site sends versions to a bucket that has deleted them, unless that deletion is on its way."""
 
 from unittest.mock import patch
 
@@ -145,3 +145,43 @@ async def test_deleting_the_replica_too_ends_the_failure(here, peer, versions):
     assert await peer.failed_keys() == ["k"]
     await empty(peer)
     await peer.synced()
+
+
+@pytest.mark.parametrize("versions", [True, False])
+async def test_a_comparison_does_not_undo_the_deletion_of_a_replica(here, peer, versions):
+    """It finds the copy missing while the deletion is on its way back. A repair leaves it too."""
+    await both_ways(here, peer, versions=versions)
+    await here.put("k", b"1")
+    await here.synced()
+    await empty(peer)
+    await here.replicate(compare=True)
+    assert (await here.failed_keys(), await peer.history("k")) == (["k"], [])
+    assert await repair(here) == ["being deleted"]
+    for site in (peer, here):
+        await site.synced()
+    assert await here.history("k") == await peer.history("k") == []
+
+
+@pytest.mark.parametrize("versions", [True, False])
+async def test_a_deleted_replica_comes_back_once_its_deletion_is_called_off(here, peer, versions):
+    await both_ways(here, peer, versions=versions)
+    await here.put("k", b"1")
+    await here.synced()
+    await empty(peer)
+    await here.replicate(compare=True)
+    await peer.link(here)
+    assert await repair(here) == ["missing"]
+    for site in (peer, here):
+        await site.synced()
+    assert await here.history("k") == await peer.history("k") == [b"1"]
+
+
+async def test_a_target_without_permits_gets_its_lost_copy(here, peer):
+    """Releases before refills ignore the question."""
+    await linked(here, peer)
+    await here.put("k", b"1")
+    await here.synced()
+    await empty(peer)
+    with patch("proxy.s3.objects.replicas.PERMIT", ""):
+        await here.synced(compare=True)
+    assert await peer.history("k") == [b"1"]
