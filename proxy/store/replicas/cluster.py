@@ -476,8 +476,14 @@ class Cluster:
 
     def start_soon(self, function: Callable[..., Any], *arguments: Any) -> None:
         """Run something beside the requests, for as long as the cluster is connected."""
-        if self.background is not None:
+        if self.background is None:
+            return
+        try:
             self.background.start_soon(partial(function, *arguments))
+        except RuntimeError:
+            # At a stop, the nursery closes with its last task, one turn of the event loop before `run` ends.
+            if self.background.child_tasks:
+                raise
 
 
 def _clock_names(key: bytes) -> tuple[bytes, bytes]:
