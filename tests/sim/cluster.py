@@ -121,6 +121,12 @@ class Machine:
     def __repr__(self) -> str:
         return self.name
 
+    @property
+    def readable_device(self) -> Device | None:
+        """Its device, unless that is closed or its process was killed. A killed process closes it a moment later."""
+        process = self.processes.get("storage")
+        return self.device if process is not None and process.alive else None
+
     def clock(self, writer: int) -> MajorityClock:
         """The clock of one of its processes."""
         return MajorityClock(writer, self.wall_us, lambda: int((BASE_S + self._world.now_s) * 1e6))

@@ -33,7 +33,7 @@ from storage_node.wire.operations import Found, GetObject, ObjectEntry
 from tests.proxy.s3.client import Answer
 from tests.sim.area import MILD, SPLITS, Area, Canary, small
 from tests.sim.clients import Action
-from tests.sim.cluster import ACCOUNT, Machine, Proxy, SimCluster
+from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
 from tests.sim.shape import Shape
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import BASE_US, Unsettled, Violation, grid
@@ -187,12 +187,9 @@ class Workload(WebClients):
     def _entries(self, key: bytes) -> list[ObjectEntry]:
         """What the devices that run hold of an object."""
         question = GetObject(self._cluster.ring.hash_key(key), key, False)
-        answers = [machine.device.read(question) for machine in self._cluster.machines if self._serves(machine)]
+        devices = [machine.readable_device for machine in self._cluster.machines]
+        answers = [device.read(question) for device in devices if device is not None]
         return [answer.entry for answer in answers if isinstance(answer, Found) and answer.entry is not None]
-
-    def _serves(self, machine: Machine) -> bool:
-        process = machine.processes.get("storage")
-        return machine.device is not None and process is not None and process.alive
 
     async def _watch(self) -> None:
         """Look at the devices themselves: a read would hide what has expired."""
@@ -207,7 +204,7 @@ class Workload(WebClients):
     def _is_removed(self, kept: Kept) -> bool:
         entries = self._entries(kept.key)
         if kept.remover == "reclaimer":
-            return not entries and all(map(self._serves, self._cluster.machines))
+            return not entries and all(machine.readable_device is not None for machine in self._cluster.machines)
         return any(entry.deleted for entry in entries)
 
     async def check_healed(self) -> None:

@@ -139,10 +139,9 @@ def inspect_devices(cluster: SimCluster, sites: list[Site]) -> bool:
     entries: dict[bytes, Counter[ObjectEntry]] = {}
     read_count = 0
     for machine in cluster.machines:
-        process = machine.processes.get("storage")
-        if machine.device is None or process is None or not process.alive:
+        if machine.readable_device is None:
             continue
-        found = machine.device.read(ListEntries(Space.OBJECT, bytes(16), None, 1000))
+        found = machine.readable_device.read(ListEntries(Space.OBJECT, bytes(16), None, 1000))
         assert isinstance(found, FoundEntries)
         read_count += 1
         for listed in found.entries:

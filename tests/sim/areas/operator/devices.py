@@ -57,7 +57,7 @@ class Holdings:
 
     def __init__(self, cluster: SimCluster, without: Collection[Machine] = ()) -> None:
         machines = [machine for machine in cluster.machines if machine not in without]
-        devices = [machine.device for machine in machines if machine.device is not None]
+        devices = [machine.readable_device for machine in machines if machine.readable_device is not None]
         self.complete = len(devices) == len(machines)
         """Whether every device is open."""
         self._records: dict[bytes, list[tuple[Device, ListedEntry]]] = defaultdict(list)
