@@ -332,8 +332,7 @@ class Cluster:
                 present.device = device
                 continue
             replica = self.replicas[number] = self._new_replica(device, local_devices.get(number), before.get(number))
-            if self.background is not None:
-                self.background.start_soon(replica.run)
+            self.start_soon(replica.run)
         self.rings = tuple(rings)
         self.ring = rings[0]
         """The newest: what says where handoffs are."""
@@ -367,7 +366,7 @@ class Cluster:
         if self.background is None:
             replica.let_go()
         else:
-            self.background.start_soon(self._let_go_later, replica)
+            self.start_soon(self._let_go_later, replica)
 
     @staticmethod
     async def _let_go_later(replica: Replica) -> None:
