@@ -132,7 +132,7 @@ class KeySync:
         """Have lost copies sent again.
 
         Not so a version that came from the target, that somebody has written over there, or whose deletion there is
-        still being replicated. Its row is marked as in doubt.
+        still being replicated. Its row stays in doubt.
         """
         target = self._target
         for item in target.expected(key, wanted(self._link, key, history)):
@@ -140,14 +140,15 @@ class KeySync:
             copy = item.copy or (doubted(target.state, item, None) if is_theirs else None)
             if copy is None or copy.refill_permit or target.lists(copy, listed) or await target.has(key, item, copy):
                 continue
+            # First, so that the copy does not count as done if the target fails to answer below.
+            history.copies[item.version] = await self._doubt(key, item, copy)
             null = None if target.state.versioning else listed.get(NULL)
             # An older object there means that the target was restored to an earlier state.
             is_replaced = null is not None and null.modified_us >= microseconds(item.written)
             if is_theirs or is_replaced or await target.is_deleting(key, item):
-                history.copies[item.version] = await self._doubt(key, item, copy)
-            else:
-                await self._ledger.forget(key, item.version)
-                del history.copies[item.version]
+                continue
+            await self._ledger.forget(key, item.version)
+            del history.copies[item.version]
 
     async def _remove(self, key: bytes, steps: SyncPlan) -> list[Exception]:
         """A deletion that does not succeed is noted in the ledger, because its tombstone may not last."""

@@ -5,6 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from proxy.sites.errors import RemoteError
+from proxy.store.model import Unavailable
 from tests.proxy.sites.test_ringstead_target import both_ways
 from tests.proxy.sites.test_work import down, linked
 
@@ -184,4 +185,18 @@ async def test_a_target_without_permits_gets_its_lost_copy(here, peer):
     await empty(peer)
     with patch("proxy.s3.objects.replicas.PERMIT", ""):
         await here.synced(compare=True)
+    assert await peer.history("k") == [b"1"]
+
+
+async def test_a_lost_copy_keeps_failing_while_the_target_refuses_to_give_permits(here, peer):
+    """A retry must not take the ledger's row for the copy."""
+    await linked(here, peer)
+    await here.put("k", b"1")
+    await here.synced()
+    await empty(peer)
+    with patch("proxy.s3.objects.replicas.refill_permit", side_effect=Unavailable("too few devices answer")):
+        await here.replicate(compare=True)
+        await here.replicate()
+    assert (await here.failed_keys(), await here.status_header("k")) == (["k"], "FAILED")
+    await here.synced(compare=True)
     assert await peer.history("k") == [b"1"]
