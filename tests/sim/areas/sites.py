@@ -7,7 +7,8 @@ Invariants:
 - A copy is deleted only under a rule, and after a deletion of that write. Such a deletion does follow.
 - No lock weakens at the other site, and no echo undoes a change of tags.
 - A Ringstead target has no version twice.
-- The traffic ends and the backlog empties. A key keeps failing only if a client of the target has deleted its copy.
+- The traffic ends and the backlog empties. A key keeps failing only if a client of the target has deleted its copy,
+  or until a comparison finds an unacknowledged write there.
 """
 
 from __future__ import annotations

@@ -258,14 +258,19 @@ class Replicating(WebClients):
             await self._read_back(target)
 
     def _lacks_what_was_deleted_there(self, status: LinkStatus) -> bool:
-        """Whether a link fails only for keys at which its target has deleted a version that the source still has."""
+        """Whether a link fails only for keys at which its target has deleted a version that the source still has.
+
+        An unacknowledged write there can replace it too. That write is in no queue, so only a comparison ends the failure.
+        """
         source, target = next(pair for pair in self._links if pair[1].bucket == status.link.bucket)
         self._poll()
 
         def is_lacking(key: str) -> bool:
             there = {held.name for held in target.versions(key)}
             deletes = any(act.key == key and act.kind in ("delete", "destroy") for act in target.acts)
-            return deletes and any(held.name not in there for held in source.versions(key))
+            unqueued = any(act.kind == "put" and not act.acknowledged and act.name in there for act in target.acts)
+            replaced = unqueued and not self._setup.versioned and not self._setup.compares
+            return (deletes or replaced) and any(held.name not in there for held in source.versions(key))
 
         failures = [failure.reason == LOST and is_lacking(key.decode()) for key, failure in status.failures]
         return status.state == "failing" and not status.backlog and all(failures)
