@@ -112,8 +112,11 @@ class Target(ABC):
         return permit
 
     async def is_deleting(self, key: bytes, item: Item) -> bool:
-        """Whether a rule there has yet to replicate the deletion of this version. Only Ringstead can tell."""
-        if not self.state.id:
+        """Whether a rule there has yet to replicate the deletion of this version. Only Ringstead can tell.
+
+        That does not count for a version that is locked here: the deletion would be refused, and leave it without a copy.
+        """
+        if not self.state.id or self._forbids_deletion(item.info.metadata):
             return False
         return await self._permit(key, item) == 0
 
@@ -166,8 +169,11 @@ class Target(ABC):
 
     async def _is_locked(self, key: bytes, version_id: str) -> bool:
         there = await self.head(key, version_id)
+        return self._forbids_deletion(locks_in(there.headers if there else {}))
+
+    def _forbids_deletion(self, locks: Metadata) -> bool:
         try:
-            check_deletion(locks_in(there.headers if there else {}), self.store.now_us(), bypass=False)
+            check_deletion(locks, self.store.now_us(), bypass=False)
         except ObjectLocked:
             return True
         return False

@@ -200,3 +200,16 @@ async def test_a_lost_copy_keeps_failing_while_the_target_refuses_to_give_permit
     assert (await here.failed_keys(), await here.status_header("k")) == (["k"], "FAILED")
     await here.synced(compare=True)
     assert await peer.history("k") == [b"1"]
+
+
+async def test_a_locked_original_gets_its_deleted_replica_back(here, peer):
+    """The deletion that comes back is refused, so waiting for it would leave one copy while the lock lasts."""
+    await both_ways(here, peer, locks=True)
+    await here.put("k", b"1", ObjectLockLegalHoldStatus="ON")
+    await here.synced()
+    await peer.put_object_legal_hold(Key="k", LegalHold={"Status": "OFF"})
+    await empty(peer)
+    await peer.replicate()
+    await here.synced(compare=True)
+    await peer.synced()
+    assert await here.history("k") == await peer.history("k") == [b"1"]
