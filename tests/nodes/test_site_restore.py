@@ -161,7 +161,7 @@ def test_a_destroyed_site_comes_back_by_the_manual() -> None:
         assert "unchanged" in one("stack check shop --project shop")
 
         assert "image demo has no data" in one("status --strict", 3)
-        left = re.findall(r"`(ringstead .*?)`", said.partition("Left for you")[2])
+        *left, rotate = re.findall(r"`(ringstead .*?)`", said.partition("Left for you")[2])
         assert left[1:] == resume
         for line in left:
             terminal(one, line)
@@ -173,3 +173,11 @@ def test_a_destroyed_site_comes_back_by_the_manual() -> None:
             lambda: one("status --strict", None),
             poll_s=5,
         )
+
+        assert rotate == "ringstead key cluster rotate"
+        lost_key = one.json("key cluster status")["present"]
+        terminal(one, rotate)
+        assert lost_key not in [node.json("key cluster status")["present"] for node in site.nodes]
+        assert "unchanged" in one("stack check shop --project shop")
+        with site.session() as guest:
+            assert guest(read) == checksums
