@@ -65,6 +65,20 @@ class LostRange:
 
 
 @dataclass(frozen=True, slots=True)
+class DiskEncryption:
+    """The encryption of a disk and the snapshots that share its copies. All new writes are encrypted."""
+
+    master_id: str
+    """The master key that has wrapped its key."""
+    has_plain_data: bool = False
+    """Whether data from before it was encrypted is left, in any copy that answers."""
+    layers_left: int = 0
+    """How many layers are still to be encrypted with its newest key."""
+    progress: float | None = None
+    """How much of the layer at work is done, 0..1. None while no conversion runs."""
+
+
+@dataclass(frozen=True, slots=True)
 class Replication:
     """The copies of one disk. A disk and its snapshots usually share them."""
 
@@ -84,6 +98,8 @@ class Replication:
     """Whether every block of the current copies has a checksum."""
     unverified_block_count: int = 0
     """How many blocks got a checksum although no second copy confirmed them. A power cut during writes leaves a few."""
+    encryption: DiskEncryption | None = None
+    """None for a plain disk."""
 
     @property
     def current(self) -> tuple[CopyFacts, ...]:

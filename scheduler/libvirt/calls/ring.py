@@ -59,6 +59,10 @@ class RingConfig:
 
     While it is off, it is neither sent nor stored. So release 0.4 computes the same `digest`.
     """
+    master_id: str = field(default="", metadata=OMITTED_IF_DEFAULT)
+    """The master key that is to wrap the disks' keys. Only with `checksums`, and only one that all hosts have."""
+    encrypts: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    """Whether every new disk gets a key. Until there is a `master_id`, none is created."""
 
     @property
     def digest(self) -> str:
@@ -176,6 +180,8 @@ class CreateRingDisk(Call[None]):
     disk: Disk
     is_new: bool = False
     """See `MakeDisk.is_new`."""
+    encrypts: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    """Give it a key even without `RingConfig.encrypts`, as for the copy of an encrypted disk."""
 
 
 @dataclass(frozen=True)
@@ -293,6 +299,19 @@ class ReplaceCopy(Call[None]):
 @dataclass(frozen=True)
 class ScrubRingDisk(Call[None]):
     disk_id: str
+
+
+@dataclass(frozen=True)
+class EncryptRingDisk(Call[None]):
+    """Give a disk a key, with the snapshots that share its copies. It returns when new writes are encrypted.
+
+    The existing data follows in the background, without the caller; see `DiskEncryption`. A disk that has a key gets
+    another only with `new_key`, and not while a conversion runs. Raises Refused before data format 5, and if the host
+    that has the disk lacks the master key.
+    """
+
+    disk_id: str
+    new_key: bool = False
 
 
 REWRITE_BYTES_MAX: Final = 2 << 20

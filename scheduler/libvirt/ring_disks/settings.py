@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from scheduler.libvirt.master_keys import LoadMasterKeys, no_master_keys
+
 
 @dataclass(frozen=True)
 class DiskServiceSettings:
@@ -21,3 +23,4 @@ class DiskServiceSettings:
     """New content in it counts as a new boot."""
     node_list_file: Path | None = None
     """Where the list of nodes is, or will be. Only its existence matters: see export_names.py."""
+    load_master_keys: LoadMasterKeys = no_master_keys
