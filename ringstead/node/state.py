@@ -161,6 +161,7 @@ class Node:
             listen=compute_address(at),
             region=at.region,
             zone=at.zone,
+            proxy_file=self.directory.config_file("proxy-1"),
         )
 
     def controller(self) -> ControllerConfig:

@@ -6,17 +6,21 @@ It runs on every host beside the guests, so it imports nothing of the object sto
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import trio
 
-from ringstead.errors import RingsteadError
+from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.settings.cluster_key import load_wire_key
-from ringstead.settings.config import ComputeConfig
+from ringstead.settings.config import ComputeConfig, ProxyConfig
+from ringstead.settings.config_file import load
+from ringstead.settings.master_key_file import master_key_path, masters_by_id
 from ringstead.settings.wire_tls import client_context, server_context
-from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.agent.settings import AgentSettings
+from scheduler.libvirt.master_keys import LoadMasterKeys, MasterKeys
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 from scheduler.libvirt.wire import Access
 
@@ -41,7 +45,32 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         boot_file=config.boot_file,
         socket_folder=config.socket_dir.absolute(),
         key_file=config.cluster_key_file.absolute(),
+        master_key_file=master_key_path(config.cluster_key_file, _custom_master_key_file(config)).absolute(),
+        load_master_keys=master_key_loader(config),
     )
+
+
+def master_key_loader(config: ComputeConfig) -> LoadMasterKeys:
+    """Return what reads this host's master keys, anew at each call. Raises ConfigError for bad settings of the proxy."""
+    custom_file = _custom_master_key_file(config)
+
+    def load_master_keys() -> MasterKeys:
+        try:
+            return masters_by_id(config.cluster_key_file, custom_file)
+        except ConfigError as error:
+            raise Refused(str(error)) from error
+
+    return load_master_keys
+
+
+def _custom_master_key_file(config: ComputeConfig) -> Path | None:
+    """Return the host's own setting, or else the proxy's. Raises ConfigError.
+
+    The proxy's is not copied into the host's settings, because release 0.4 would refuse that file.
+    """
+    if config.master_key_file or not config.proxy_file.exists():
+        return config.master_key_file
+    return load(ProxyConfig, config.proxy_file).master_key_file
 
 
 async def run_compute(config: ComputeConfig, stop: Stop, ready: Callable[[], None]) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from ringstead.errors import ConfigError
 from ringstead.processes.host_notes import note_host
 from ringstead.processes.life import Stop
-from ringstead.services.compute import serve_host
+from ringstead.services.compute import master_key_loader, serve_host
 from ringstead.settings.config import ComputeConfig
 from ringstead.settings.wire_tls import TlsFiles
 from scheduler.libvirt.ring_disks.service import serve
@@ -26,7 +26,13 @@ async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], 
     config.check_nbd_socket()
     node_list = TlsFiles(config.cluster_key_file).node_list
     settings = DiskServiceSettings(
-        config.host, config.data_dir, config.ring_address, config.nbd_socket, config.boot_file, node_list
+        config.host,
+        config.data_dir,
+        config.ring_address,
+        config.nbd_socket,
+        config.boot_file,
+        node_list,
+        load_master_keys=master_key_loader(config),
     )
 
     def started() -> None:

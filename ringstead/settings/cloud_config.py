@@ -403,6 +403,12 @@ class ComputeConfig(ServiceConfig):
     boot_file: Path | None = setting(
         None, "When the content of this file changes, the host counts as rebooted. Use it if you start libvirt by hand."
     )
+    master_key_file: Path | None = setting(
+        None,
+        "The file with the master keys of encrypted disks. Empty: that of the proxy in `proxy_file`, or else "
+        "master.keys beside the cluster key.",
+    )
+    proxy_file: Path = setting(Path("proxy-1.toml"), "The settings of this machine's proxy, if it has one.")
     memory_mib: int = setting(0, "The host's total memory. 0: all of the machine's memory. MiB.", minimum=0)
     reserved_memory_mib: int = setting(1024, "Memory reserved for the system and the object store. MiB.", minimum=0)
 

@@ -23,6 +23,8 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from proxy.store.model import EncryptionRefused, KeyDisabled, KeyNotFound, KeysUnavailable
+from ringstead_common.master_ids import MASTER_ID_BYTES
+from ringstead_common.master_ids import master_id as master_id
 
 S3_KEY: Final = "sse-s3"
 """The key of SSE-S3. It is created when it is first needed, and no client can name it."""
@@ -36,8 +38,7 @@ SEALED_BYTES_MAX: Final = 16 * 1024**2
 NONCE_BYTES: Final = 12
 
 _MAGIC: Final = b"ringstead keyring 1\n"
-_MASTER_ID_BYTES: Final = 8
-_HEAD_BYTES: Final = len(_MAGIC) + _MASTER_ID_BYTES
+_HEAD_BYTES: Final = len(_MAGIC) + MASTER_ID_BYTES
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _BEFORE_NAME: Final = re.compile(r"\A(?:arn:[a-z-]+:kms:(?:[^:]*:[^:]*:(?:key|alias)/)?|alias/)")
 
@@ -124,11 +125,6 @@ def name_of(key_id: str) -> str:
     if name == S3_KEY:
         raise KeyNotFound(name)
     return DEFAULT_KEY if name == "aws/s3" else name
-
-
-def master_id(master_key: bytes) -> str:
-    """A public name of a master key."""
-    return hmac.digest(master_key, b"ringstead master key id", "sha256")[:_MASTER_ID_BYTES].hex()
 
 
 def seal(keyring: Keyring, master_key: bytes, nonce: bytes) -> bytes:

@@ -148,7 +148,7 @@ def restore(file: Path, data: Path, config: Path | None) -> None:
 
 @key.group()
 def master() -> None:
-    """The master key, which encrypts all other keys."""
+    """The master key, which encrypts all other keys: those of objects, and those of disks on the hosts."""
 
 
 @master.command(name="add")
@@ -166,7 +166,7 @@ def add_master(data: Path, config: Path | None) -> None:
     except KeysUnavailable as error:
         raise RingsteadError(str(error)) from error
     click.echo(f"Added master key {master_id} to {file.path}.")
-    click.echo("Back up that file and copy it to the cluster's other machines. Then: ringstead key master rotate")
+    click.echo("Back up that file and copy it to all other nodes and hosts. Then: ringstead key master rotate")
 
 
 @master.command(name="rotate")
@@ -174,7 +174,7 @@ def add_master(data: Path, config: Path | None) -> None:
 @data_option
 @config_option
 def rotate_master(again: bool, data: Path, config: Path | None) -> None:
-    """Switch to the newest master key, and rotate all keys. The master key comes from the master key file."""
+    """Switch to the newest master key, and rotate all keys. Every node and host needs the master key file first."""
     file = _master_key_file(data, config)
 
     async def work(store: ObjectStore) -> str:

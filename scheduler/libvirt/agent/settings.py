@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from scheduler.libvirt.master_keys import LoadMasterKeys, no_master_keys
+
 
 @dataclass(frozen=True)
 class AgentSettings:
@@ -47,3 +49,6 @@ class AgentSettings:
     """Where the proxies of this machine listen for relayed connections."""
     key_file: Path | None = None
     """The path of the cluster key, for `Identity.key_file`."""
+    master_key_file: Path | None = None
+    """Where the master key file is, or would be."""
+    load_master_keys: LoadMasterKeys = no_master_keys
