@@ -22,6 +22,7 @@ from scheduler.drivers.replication import Replication
 from scheduler.drivers.stalls import Ending, Stall
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.definitions import Definition
+from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.records.hardware import PLAIN, VirtualHardware
 from scheduler.records.types import Firmware
 
@@ -234,6 +235,9 @@ class VmReport:
     ending: Ending = Ending.UNKNOWN
     nvram_problem: str = ""
     """Why the host cannot read all of `nvram`. The controller then keeps the last one."""
+    plain_files: tuple[str, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
+    """What the host's folder has of the guest unencrypted, in words: "UEFI variables", "TPM state", "console log" and
+    "saved memory". Always empty without `RingConfig.master_id`."""
 
 
 @dataclass(frozen=True, slots=True)
