@@ -21,7 +21,7 @@ from functools import cached_property
 
 from scheduler.drivers.differences import differing
 from scheduler.drivers.hypervisor import NextSr
-from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, LostRange, Replication
+from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, DiskEncryption, LostRange, Replication
 from scheduler.libvirt.calls.ring import UNLISTED, RingConfig, Store, listing_problem
 from scheduler.libvirt.indexes import regrouped, updated
 from scheduler.libvirt.model import Disk
@@ -40,6 +40,8 @@ class RunningWriter:
     problem: str = ""
     slow: tuple[str, ...] = ()
     """The stores whose copies it has left out for being slow."""
+    converted: float | None = None
+    """How much of the layer that it is encrypting is done."""
 
 
 @dataclass(frozen=True)
@@ -151,6 +153,17 @@ class Group:
         return self.record.checksums and all(each.has_checksums for each in current)
 
     @cached_property
+    def encryption(self) -> DiskEncryption | None:
+        """How far the set is encrypted; None if it has no key. A copy that is behind may still have plain layers."""
+        layout = self.record.layout
+        if not layout.keys:
+            return None
+        records = [self.record, *(each.record for each in self.answers.values() if each.record is not None)]
+        has_plain_data = any(each.layout.has_plain_layers for each in records)
+        progress = None if self.work is None else self.work.converted
+        return DiskEncryption(layout.keys[-1].key.master_id, has_plain_data, layout.unconverted_count, progress)
+
+    @cached_property
     def can_get_checksums(self) -> bool:
         """Whether the set lacks some checksums, and all members are current, so that they can be compared."""
         is_complete = all(map(self.is_current, self.record.members))
@@ -216,6 +229,7 @@ class Catalog:
             lost_ranges(record, entry),
             group.has_checksums,
             record.unverified_count,
+            group.encryption,
         )
         first = min(record.layout.entries, key=lambda each: (bool(each.disk.snapshot_of), each.layer))
         used_bytes = max(copy.used_bytes for copy in copies) if entry == first else 0

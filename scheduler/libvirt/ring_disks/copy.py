@@ -87,7 +87,7 @@ class Copy:
         self._election_bytes = 0
         """What elections have taken of the reserve since it last joined."""
         self._merged_into: set[int] = set()
-        """The data files that are the lower layer of a possible merge."""
+        """The data files that are the lower layer of a possible merge downwards."""
         self._follow(self._header.record)
         self.status = Status(context.store, group)
         """Any thread may read this without the lock."""
@@ -105,7 +105,8 @@ class Copy:
         """Take from a record whether to keep checksums, which files merges write to, and which have lost sectors."""
         if record is not None:
             self.layers.is_on |= record.checksums
-            self._merged_into = {data_file(lower) for _, lower in record.layout.merges()}
+            downward = [pair for pair in record.layout.merges() if not record.layout.merges_upwards(*pair)]
+            self._merged_into = {data_file(lower) for _, lower in downward}
             self.layers.with_losses = {loss.file for loss in record.lost}
 
     def _publish(self) -> None:

@@ -99,6 +99,7 @@ class Export:
             group = await self._group()
             layout = group.record.layout
         entry, _ = permitted(self.opening, layout, self._node.host)
+        await self._node.machine.keys.ciphers(layout)  # a host without the master key says so at once
         self.size_bytes = entry.disk.size_bytes
 
     def ready(self, *, writes: bool) -> Volume | None:
@@ -124,12 +125,14 @@ class Export:
                         return peer
                     continue
                 await trio.sleep(RETRY_S)
+            elif volume.lacks_keys:
+                await volume.unlock()
             elif volume.layout is not self._layout:
                 self._follow(volume.layout)
             elif writes and not self._may_write:
                 raise Refused("the disk may not be written here")
             else:
-                await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over)  # noqa: B023
+                await volume.stream.changed.until(lambda: volume.is_ready or volume.is_over or volume.lacks_keys)  # noqa: B023
         return volume
 
     def _follow(self, layout: Layout) -> None:

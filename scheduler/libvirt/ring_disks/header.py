@@ -28,6 +28,8 @@ NAMES: Final = ("header.0", "header.1")
 FORMAT: Final = 1
 FORMAT_WITH_CHECKSUMS: Final = 2
 """The same fields. Earlier releases refuse it, since their writes would leave the checksums behind."""
+FORMAT_WITH_KEYS: Final = 3
+"""The layout has keys. A version that would drop them, and serve the ciphertext, refuses it."""
 _MAGIC: Final = b"RSRD"
 _START: Final = struct.Struct("<4sIIQ")
 """Magic, format, length and checksum of the rest."""
@@ -53,13 +55,18 @@ class Header:
 def save(files: Files, header: Header) -> None:
     """Write and sync both header files, one after the other. Blocks. Raises OSError."""
     body = pack(header)
-    has_checksums = header.record is not None and header.record.checksums
-    version = FORMAT_WITH_CHECKSUMS if has_checksums else FORMAT
-    data = _START.pack(_MAGIC, version, len(body), xxhash.xxh3_64_intdigest(body)) + body
+    data = _START.pack(_MAGIC, _format_of(header.record), len(body), xxhash.xxh3_64_intdigest(body)) + body
     names = NAMES if _is_whole(files, NAMES[1]) else reversed(NAMES)
     for name in names:
         files.write(name, 0, data.ljust(_RESERVED_BYTES, b"\0"))
         files.sync(name)
+
+
+def _format_of(record: Record | None) -> int:
+    """Return the earliest format that can hold a record."""
+    if record is None or not record.checksums:
+        return FORMAT
+    return FORMAT_WITH_KEYS if record.layout.keys else FORMAT_WITH_CHECKSUMS
 
 
 def _is_whole(files: Files, name: str) -> bool:
@@ -93,7 +100,7 @@ def load(files: Files) -> Header | None:
             raise errors[0]
         return None
     _, version, _, _ = _START.unpack_from(data)
-    if version not in (FORMAT, FORMAT_WITH_CHECKSUMS):
+    if version not in (FORMAT, FORMAT_WITH_CHECKSUMS, FORMAT_WITH_KEYS):
         raise OSError(errno.EINVAL, f"a copy is in format {version}, which needs a later version of Ringstead")
     if found[0] != found[1]:
         good, other = NAMES if found[0] else reversed(NAMES)

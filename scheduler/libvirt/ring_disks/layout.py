@@ -4,18 +4,21 @@ A layer reads through to its parent where its map has no bit. A root has no map.
 
 Invariants:
 - Only a layer without children is written to, except by a merge.
-- A merge writes only to a layer that nothing names and that has one child, and only where that child hides it.
+- A merge joins a layer that nothing names with its only child. It changes nothing that the child reads.
+- A layer's key follows from its number. A new layer has the newest key, and so has every layer that a client may write.
 - A layer's number is never used again, so a new layer's files are empty.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import Gone, Refused, TryAgain
 from scheduler.libvirt.agent.storage.tracking import Tracking
+from scheduler.libvirt.master_keys import WrappedKey
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 
 SNAPSHOTS_MAX: Final = 100
 """The snapshots of one disk. A read looks into the map of each layer."""
@@ -41,6 +44,14 @@ class LayoutEntry:
 
 
 @dataclass(frozen=True, slots=True)
+class LayerKey:
+    """The key of the layers from a number on, up to the next key's first layer."""
+
+    first_layer: int
+    key: WrappedKey
+
+
+@dataclass(frozen=True, slots=True)
 class Layout:
     """The disks and layers of one replica set. At most one entry is not a snapshot."""
 
@@ -52,6 +63,8 @@ class Layout:
     """A root that is being filled, to become a disk's content."""
     serial: int = 0
     """Counts the changes that callers have asked for, so that a stalled request cannot act on a later state."""
+    keys: tuple[LayerKey, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
+    """The oldest first. Layers before the first key are plain."""
 
     @property
     def files(self) -> frozenset[int]:
@@ -95,8 +108,30 @@ class Layout:
         """Whether no other layer reads through it."""
         return all(parent != layer for _, parent in self.layers)
 
+    def key_number(self, layer: int) -> int:
+        """Return the `first_layer` of a layer's key, or 0 if it is plain. A newer key has a higher number."""
+        return max((each.first_layer for each in self.keys if each.first_layer <= layer), default=0)
+
+    @property
+    def has_plain_layers(self) -> bool:
+        """Whether any layer has no key."""
+        return any(not self.key_number(layer) for layer, _ in self.layers)
+
+    @property
+    def unconverted_count(self) -> int:
+        """How many layers lack the newest key."""
+        newest = self.key_number(self.last_layer + 1)
+        return sum(self.key_number(layer) != newest for layer, _ in self.layers)
+
+    def merges_upwards(self, upper: int, lower: int) -> bool:
+        """Tell whether a merge copies the lower layer into the upper one, because that has the newer key."""
+        return self.key_number(upper) > self.key_number(lower)
+
     def merges(self) -> list[tuple[int, int]]:
-        """Return the upper and lower layer of each possible merge. The lowest comes first, so that data moves once."""
+        """Return the upper and lower layer of each possible merge.
+
+        Those that go downwards come first, because they free space. Among them the oldest does, so that data moves once.
+        """
         named = {entry.layer for entry in self.entries}
         parents = [parent for _, parent in self.layers]
 
@@ -104,7 +139,8 @@ class Layout:
             """Tell whether a layer is no disk's or snapshot's own, and has exactly one child."""
             return layer != 0 and layer not in named and parents.count(layer) == 1
 
-        return [(upper, lower) for upper, lower in self.layers if may_take_its_child(lower)]
+        pairs = [(upper, lower) for upper, lower in self.layers if may_take_its_child(lower)]
+        return sorted(pairs, key=lambda pair: self.merges_upwards(*pair))
 
     def with_entry(self, entry: LayoutEntry) -> Layout:
         """Return the layout with this entry in place of any with the same disk id. The disk's copies are not stored."""
@@ -140,6 +176,24 @@ class Layout:
         tracking = entry.tracking and entry.tracking.with_mark(snapshot.disk_id)
         return self.with_entry(frozen).with_top(entry.disk, entry.layer, tracking)
 
+    def with_key(self, key: WrappedKey) -> Layout:
+        """Return the layout with a new key, and an empty layer with that key directly above each existing one.
+
+        The new layer takes over the old one's names and children, so merges then convert the data. A spare is dropped.
+        """
+        old = replace(self, spare=0).pruned()
+        first_layer = self.last_layer + 1
+        covers = {layer: cover for cover, (layer, _) in enumerate(old.layers, first_layer)}
+        covered = [(layer, covers.get(parent, 0)) for layer, parent in old.layers]
+        covering = [(cover, layer) for layer, cover in covers.items()]
+        return replace(
+            old,
+            entries=tuple(replace(entry, layer=covers[entry.layer]) for entry in old.entries),
+            layers=(*covered, *covering),
+            last_layer=self.last_layer + len(covers),
+            keys=(*old.keys, LayerKey(first_layer, key)),
+        )
+
     def with_written(self, blocks: list[int] | None) -> Layout:
         """Return the layout with these blocks added to the disk's tracking. None means that unknown blocks were written."""
 
@@ -157,9 +211,17 @@ class Layout:
         layers = ((layer, lower if parent == upper else parent) for layer, parent in self.layers if layer != upper)
         return replace(self, entries=tuple(entries), layers=tuple(layers))
 
+    def merged_upwards(self, upper: int, lower: int) -> Layout:
+        """Return the layout after a merge upwards: the upper layer has all that it read from the lower one."""
+        parents = dict(self.layers)
+        parents[upper] = parents.pop(lower)
+        return replace(self, layers=tuple(parents.items()))
+
     def pruned(self) -> Layout:
-        """Return the layout without the layers that nothing reads. The spare stays."""
+        """Return the layout without the layers that nothing reads, and the old keys that no layer has. The spare stays."""
         needed = {self.spare}
         for entry in self.entries:
             needed.update(self.chain(entry.layer))
-        return replace(self, layers=tuple((layer, parent) for layer, parent in self.layers if layer in needed))
+        layers = tuple((layer, parent) for layer, parent in self.layers if layer in needed)
+        used_keys = set(map(self.key_number, (*needed, self.last_layer + 1)))
+        return replace(self, layers=layers, keys=tuple(each for each in self.keys if each.first_layer in used_keys))

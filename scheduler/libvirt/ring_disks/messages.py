@@ -80,6 +80,8 @@ class Hello:
     host: str
     knows_checksums: bool = False
     """False from release 0.4, whose writer would drop the list of lost sectors from the record."""
+    knows_keys: bool = False
+    """False from a writer that would drop the keys from the record."""
 
 
 def region_key(file: int, region: int) -> int:

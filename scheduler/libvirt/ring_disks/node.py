@@ -42,6 +42,7 @@ from scheduler.libvirt.ring_disks.catalog import (
 from scheduler.libvirt.ring_disks.disk_list import DiskList
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks.keys import DiskKeys
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.link import Pipe, Signal
 from scheduler.libvirt.ring_disks.pace import Pace
@@ -60,7 +61,7 @@ log = structlog.get_logger("scheduler.disks")
 
 @dataclass(frozen=True)
 class Machine:
-    """What a node needs of the outside world: the network, folders, threads, a clock and random numbers."""
+    """What a node needs of the outside world: the network, folders, threads, a clock, random numbers and keys."""
 
     network: Network
     folder: Callable[[str, str], Folder]
@@ -72,6 +73,7 @@ class Machine:
     boot: str
     random: Random
     now_s: Callable[[], float]
+    keys: DiskKeys
     geometry: Geometry = field(default_factory=Geometry)
 
 
@@ -88,6 +90,14 @@ class OpenSet:
     """When it was last used, or last worked."""
     is_busy: bool = False
     """Whether a merge, or the release of its write lock, is under way."""
+    converted: float | None = None
+    """How much of the layer that is being encrypted is done, in whole percents."""
+
+    @property
+    def listed(self) -> RunningWriter:
+        """What the host's listing says of it."""
+        writer = self.writer
+        return RunningWriter(writer.group, tuple(writer.progress.items()), writer.problem, writer.slow, self.converted)
 
 
 class Node:
@@ -199,7 +209,6 @@ class Node:
         if self._listing is None:
             readable = [store for store in self.stores.values() if not store.problem]
             self._note_statuses(list(chain.from_iterable(store.statuses for store in readable)))
-            writers = (each.writer for each in self.opened.values())
             self._listing = Listing(
                 self.host,
                 self.run,
@@ -207,9 +216,7 @@ class Node:
                 tuple(store.sr for store in readable),
                 tuple((store.sr, store.problem) for store in self.stores.values() if store.problem),
                 tuple(self._listed.values.values()),
-                tuple(
-                    RunningWriter(each.group, tuple(each.progress.items()), each.problem, each.slow) for each in writers
-                ),
+                tuple(each.listed for each in self.opened.values()),
                 full=tuple(store.sr for store in readable if store.room.is_full),
             )
         return self._listing
@@ -389,7 +396,7 @@ class Node:
         check = check or is_ours
         async with opened.claiming:
             if opened.volume is None or opened.volume.is_over:
-                opened.volume = await Volume.claim(opened.writer, self.machine.geometry, check)
+                opened.volume = await Volume.claim(opened.writer, self.machine.geometry, self.machine.keys, check)
             else:
                 check(opened.volume.layout)
             return opened.volume

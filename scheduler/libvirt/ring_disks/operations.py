@@ -38,6 +38,7 @@ HANDOVER_S_MAX: Final = 3.0
 _REFRESH_S_MAX: Final = 1.0
 _ATTEMPTS: Final = 3
 _SCAN_BYTES: Final = 1 << 30
+_NO_MASTER_KEY: Final = "the ring cannot encrypt disks yet; `ringstead status` says why"
 
 
 class Stale(TryAgain):
@@ -179,6 +180,7 @@ async def _take_content(step: Step, seen: Disk, disk: Disk, group: Group, source
         return replace(layout, spare=0) if layout.spare == spare else layout
 
     try:
+        await volume.unlock()
         with closing(Export(node, Opening(group.id, source.disk.uuid))) as export:
             await _fill(volume, spare, export, disk.size_bytes, node.machine.geometry)
         group_now, _ = await node.get(source.disk.disk_id)
@@ -314,6 +316,27 @@ async def _rewrite_lost(step: Step, call: ring.RewriteLostSectors) -> None:
     await volume.rewrite_lost(call.disk_id, call.offset, call.length, call.data or bytes(call.length))
 
 
+async def _encrypt(step: Step, call: ring.EncryptRingDisk) -> None:
+    """Give the set a key, and cover its layers with new ones that have it. The upkeep's merges then convert the data."""
+    node = step.node
+    volume = await node.claim(step.opened)
+    layout = step.check(volume.layout)
+    if layout.keys and not call.new_key:
+        return
+    if layout.unconverted_count:
+        name = layout.get(call.disk_id).disk.name
+        raise WrongState(f"disk {name} is still being encrypted; ask for a new key when that has ended")
+    if not (node.config.checksums and node.config.master_id):
+        raise Refused(_NO_MASTER_KEY)
+    await volume.unlock()
+    key = await node.machine.keys.new_key(node.config.master_id)
+    volume.writer.follow_settings()
+    await volume.writer.confirm()
+    if not volume.writer.record.checksums:
+        raise Stale
+    await step.change(lambda layout: layout.with_key(key), volume)
+
+
 _STEPS: Final[Mapping[type[Call[None]], Callable[[Step, Any], Awaitable[None]]]] = {
     ring.ChangeRingDisk: _change,
     ring.GrowRingDisk: _grow,
@@ -326,6 +349,7 @@ _STEPS: Final[Mapping[type[Call[None]], Callable[[Step, Any], Awaitable[None]]]]
     ring.ReplaceCopy: _replace_copy,
     ring.ScrubRingDisk: _scrub,
     ring.RewriteLostSectors: _rewrite_lost,
+    ring.EncryptRingDisk: _encrypt,
 }
 
 # -------------------------------------------------------------------------------------------------------------- routing
@@ -423,12 +447,13 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
     if len(node.catalog.answering.intersection(stores)) < COPIES - 1:
         raise NextSr(f"too few of the hosts that are to have disk {disk.name} answer")
     group = f"{node.machine.random.getrandbits(128):032x}"
+    empty = await _empty_layout(node, encrypts=call.encrypts or node.config.encrypts)
 
     def begun(record: Record) -> Record:
         """Return the record with the new disk in its layout, unless it has that already."""
         if record.is_deleted:
             raise TryAgain(f"the creation of disk {disk.name} took too long")
-        return record if record.layout.entries else replace(record, layout=Layout().with_top(disk, 0))
+        return record if record.layout.entries else replace(record, layout=empty.with_top(disk, 0))
 
     def confirmed(record: Record) -> Record:
         """Return the record with the serial 1, which says that its creation has met no other."""
@@ -443,6 +468,16 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
             await opened.writer.change(Record.deleted)
             raise TryAgain(f"disk {disk.name} is being created through another host")
         await opened.writer.change(confirmed)
+
+
+async def _empty_layout(node: Node, *, encrypts: bool) -> Layout:
+    """Return the layout that a new set begins with. Raises TryAgain and Refused if it is to have a key, and can't."""
+    if not encrypts:
+        return Layout()
+    if not (node.config.checksums and node.config.master_id):
+        raise TryAgain(_NO_MASTER_KEY)
+    key = await node.machine.keys.new_key(node.config.master_id)
+    return Layout().with_key(key)
 
 
 async def snapshot(node: Node, call: ring.SnapshotRingDisk) -> None:

@@ -41,6 +41,7 @@ from scheduler.libvirt.ring_disks.calls import Opening, Stopping
 from scheduler.libvirt.ring_disks.export_names import ExportNames
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.folder import StoreFolder
+from scheduler.libvirt.ring_disks.keys import DiskKeys
 from scheduler.libvirt.ring_disks.network import Sockets, enlarge_buffers
 from scheduler.libvirt.ring_disks.node import Machine, Node
 from scheduler.libvirt.ring_disks.peers import Peer
@@ -83,7 +84,8 @@ class Service:
         blocking = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
         soon = partial(_call_soon, trio.lowlevel.current_trio_token())
         folder = partial(StoreFolder, settings.folder / ring.FOLDER)
-        machine = Machine(self.sockets, folder, blocking, soon, boot, Random(), time.time)
+        keys = DiskKeys(partial(blocking, settings.load_master_keys))
+        machine = Machine(self.sockets, folder, blocking, soon, boot, Random(), time.time, keys)
         self.node: Node = Node(self.name, machine, nursery)
         self._names = ExportNames(settings.folder / ring.FOLDER / "export-secret", access.key, boot)
         self._stopped_file = settings.folder / ring.FOLDER / "stopped"

@@ -118,6 +118,8 @@ class Session:
         record = store.status(self._hello.group).record
         if record is not None and record.checksums and not self._hello.knows_checksums:
             return self._reply(FAILED, b"the disk has checksums, which need a later version of Ringstead")
+        if record is not None and record.layout.keys and not self._hello.knows_keys:
+            return self._reply(FAILED, b"the disk is encrypted, which needs a later version of Ringstead")
         if kind == messages.HELLO:
             return self._reply(OK, pack(store.greeting(self._hello.group)))
         try:

@@ -1,4 +1,4 @@
-"""What a host does for the ring unasked: it repairs, scrubs, merges, closes idle writers and removes old copies.
+"""What a host does for the ring unasked: it repairs, scrubs, merges, wraps keys anew, and removes old copies.
 
 Problem: a set without a writer needs this work too. Any host may do it, but hosts that all tried would contest the set.
 
@@ -13,8 +13,10 @@ Invariants:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -22,8 +24,11 @@ import structlog
 import trio
 
 from ringstead_common.waiting import backoff_s
-from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.ring_disks.catalog import Catalog, Group
+from scheduler.libvirt.ring_disks.keys import needs_wrapping
+from scheduler.libvirt.ring_disks.layout import Layout
+from scheduler.libvirt.ring_disks.merges import merge
 from scheduler.libvirt.ring_disks.node import ELECTION_S_MAX, Node, OpenSet
 from scheduler.libvirt.ring_disks.quorum import may_remove
 from scheduler.libvirt.ring_disks.record import Record, Status
@@ -39,6 +44,7 @@ CLEAN_EVERY: Final = 3
 _AGAIN_S: Final = 5.0, 300.0
 """Between two attempts at the same set. It doubles while they don't help."""
 _CONVERTING_MAX: Final = 4
+_WRAP_AGAIN_S: Final = 30.0
 
 log = structlog.get_logger("scheduler.disks")
 
@@ -67,6 +73,8 @@ class Upkeep:
         self._node = node
         self._retries: dict[str, tuple[float, int]] = {}
         """By set: when to try again, and how many attempts have not helped."""
+        self._wrap_again_s: dict[str, float] = {}
+        """By set: when to look again for a master key that was missing."""
         self._removing: set[tuple[str, str]] = set()
         self._orphaned_since_s: dict[tuple[str, str], float] = {}
         """By store and set: since when a copy has been without a disk and without a writer."""
@@ -84,6 +92,7 @@ class Upkeep:
                 if group.id not in node.opened:
                     self._open_if_needed(group)
             self._retries = {group: again for group, again in self._retries.items() if group in catalog.groups}
+            self._wrap_again_s = {group: at_s for group, at_s in self._wrap_again_s.items() if group in node.opened}
             self._remove_old_copies(catalog)
             with trio.move_on_after(EVERY_S[1]):
                 await node.changed.until(partial(self._has_news, generation))
@@ -99,13 +108,15 @@ class Upkeep:
         is_due = not group.record.is_deleted and group.is_due(node.config.scrub_every_s, node.machine.now_s())
         return is_due and not any(each.writer.scrubber.is_scrubbing for each in node.opened.values())
 
-    def _may_add_checksums(self, group: Group) -> bool:
-        """Tell whether to open a set now in order to give it checksums.
+    def _may_modernize(self, group: Group) -> bool:
+        """Tell whether to open a set now in order to give it checksums, or to wrap its keys anew.
 
-        Idle disks take turns, so that a host does not open all of them after an upgrade.
+        Idle disks take turns, so that a host does not open all of them after an upgrade or a rotation.
         """
         node = self._node
-        if not (node.config.checksums and group.can_get_checksums):
+        lacks_checksums = node.config.checksums and group.can_get_checksums
+        has_old_keys = needs_wrapping(group.record.layout, node.config.master_id) and node.home(group) == node.host
+        if not (lacks_checksums or has_old_keys):
             return False
         unused = [each for each in node.opened.values() if not each.user_count]
         return len(unused) < _CONVERTING_MAX
@@ -117,7 +128,7 @@ class Upkeep:
         node = self._node
         is_empty = not group.record.layout.entries and not group.record.is_deleted
         has_leftovers = group.has_leftovers and node.home(group) == node.host
-        if not (group.needs_election or is_empty or has_leftovers or self._may_add_checksums(group)):
+        if not (group.needs_election or is_empty or has_leftovers or self._may_modernize(group)):
             self._retries.pop(group.id, None)
             if not self._may_scrub(group):
                 return
@@ -147,7 +158,7 @@ class Upkeep:
         return min(with_current_copy, default=node.host)
 
     def _maintain_writer(self, opened: OpenSet, group: Group | None) -> None:
-        """Look after one open writer: start a scrub or a merge if one is due. Once it is unused, release and close it."""
+        """Look after one open writer: start the work that is due. Once it is unused, release and close it."""
         node = self._node
         writer = opened.writer
         now_s = trio.current_time()
@@ -166,7 +177,10 @@ class Upkeep:
             opened.volume.restore_lost_maps()
         has_leftovers = bool(layout.merges() or (layout.spare and not has_write_lock))
         is_making_progress = writer.is_working and (writer.is_serving or writer.is_equalizing)
-        if has_leftovers and writer.is_serving and layout.holder in ("", node.host):
+        may_change = writer.is_serving and layout.holder in ("", node.host)
+        if may_change and needs_wrapping(layout, node.config.master_id) and self._may_wrap(writer.group):
+            self._start_job(opened, partial(self._wrap_keys, opened))
+        elif may_change and has_leftovers:
             self._start_job(opened, partial(self._merge, opened))
         elif opened.user_count or now_s < opened.used_s + LINGER_S:
             return
@@ -179,10 +193,43 @@ class Upkeep:
 
     async def _merge(self, opened: OpenSet) -> None:
         """Take a set's write lock, which drops a spare layer that was left over, and do its first possible merge."""
-        async with self._node.using(opened):
-            volume = await self._node.claim(opened)
-            await volume.merge(self._node.pace.turn)
-        self._node.listing_changed()
+        node = self._node
+
+        def report(done: float) -> None:
+            """List the progress of a conversion, in whole percents."""
+            converted = math.floor(done * 100) / 100
+            if converted != opened.converted:
+                opened.converted = converted
+                node.listing_changed()
+
+        try:
+            async with node.using(opened):
+                volume = await node.claim(opened)
+                await merge(volume, node.pace.turn, report)
+        finally:
+            opened.converted = None
+            node.listing_changed()
+
+    def _may_wrap(self, group: str) -> bool:
+        """Tell whether to try now to wrap a set's keys anew. A host that lacks the master key must do its other work."""
+        return trio.current_time() >= self._wrap_again_s.get(group, 0.0)
+
+    async def _wrap_keys(self, opened: OpenSet) -> None:
+        """Wrap a set's keys by the master key that is in force. The data stays as it is."""
+        node = self._node
+        group = opened.writer.group
+        try:
+            wrapped = await node.machine.keys.wrapped_anew(opened.writer.record.layout, node.config.master_id)
+        except Refused:
+            self._wrap_again_s[group] = trio.current_time() + _WRAP_AGAIN_S
+            raise
+
+        def with_wrapped(layout: Layout) -> Layout:
+            return replace(layout, keys=tuple(wrapped.get(each, each) for each in layout.keys))
+
+        async with node.using(opened):
+            volume = await node.claim(opened)
+            await volume.change(with_wrapped)
 
     def _start_job(self, opened: OpenSet, work: Callable[[], Awaitable[object]]) -> None:
         """Run `work` in the background. The set counts as busy meanwhile, and for some seconds after a failure."""

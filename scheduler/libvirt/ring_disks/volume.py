@@ -1,4 +1,4 @@
-"""A disk and its snapshots in the files of a replica set: reading through layers, writing to the top, and merging.
+"""A disk and its snapshots in the files of a replica set: reading through layers, and writing to the top.
 
 A volume exists only while its writer has the write lock, so what it keeps in memory is stale only if another host has taken
 the lock unnoticed. Changes then fail; readers call `Writer.confirm` first.
@@ -7,14 +7,13 @@ Invariants:
 - A map's bit is written only after its sector is durable on all current copies, and the write is acknowledged only after
   the bit. So no crash shows a bit without data, and a crash of the writer loses nothing that was acknowledged.
 - The layers change only while no request is in flight and everything is flushed.
-- A merge frees the upper layer as it goes, so it needs room for a few pages only. It makes durable in turn: the lower data,
-  the lower bits, and the cleared upper bits. Only then does it free the upper data.
+- What is written to a layer with a key is encrypted before it enters the stream. Without its keys a volume is not ready.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TypeAlias
@@ -22,14 +21,15 @@ from typing import TypeAlias
 import trio
 
 from scheduler.backups.vhd import BLOCK_BYTES
-from scheduler.drivers.hypervisor import TryAgain
+from scheduler.drivers.hypervisor import Refused, TryAgain
+from scheduler.libvirt.ring_disks.cipher import SectorCipher
 from scheduler.libvirt.ring_disks.findings import in_the_file, on_the_disk
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
+from scheduler.libvirt.ring_disks.keys import DiskKeys
 from scheduler.libvirt.ring_disks.layout import Layout, data_file, map_file
 from scheduler.libvirt.ring_disks.messages import EXTENTS, PAIR
-from scheduler.libvirt.ring_disks.pace import Turn
 from scheduler.libvirt.ring_disks.record import Record
-from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, bit_runs, data_runs, overlaps
+from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, bit_runs, overlaps
 from scheduler.libvirt.ring_disks.stream import Done, Got, Lost, Superseded, ignore
 from scheduler.libvirt.ring_disks.writer import Writer
 
@@ -40,8 +40,6 @@ _FirstWrite: TypeAlias = tuple[int, int, int, Done, bool]
 """A write to sectors that its layer does not hold yet: layer, start, end, callback, and whether it wants a flush."""
 _MAP_BYTES_MAX = (1 << 32) - 1
 _MAP_PAGES_AT_ONCE = 2048
-_MERGE_PAGES_AT_ONCE = 8
-"""A merge holds the guest's requests once for so many pages. On a full ring it frees each page at once."""
 
 
 def _tell_all(callbacks: list[Done], is_done: bool) -> None:
@@ -50,37 +48,52 @@ def _tell_all(callbacks: list[Done], is_done: bool) -> None:
         done(is_done)
 
 
+def _decrypt(cipher: SectorCipher, offset: int, got: Got, stored: Buffer | None) -> None:
+    """Pass the result of a read on, decrypted."""
+    got(None if stored is None else cipher.decrypt(offset, stored))
+
+
 class Volume:
     """Reads and writes the layers of one set, while this host has its write lock.
 
     Offsets and lengths are whole sectors. Requests may be made only while `is_ready`. Coroutines raise Superseded.
     """
 
-    def __init__(self, writer: Writer, geometry: Geometry) -> None:
+    def __init__(self, writer: Writer, geometry: Geometry, keys: DiskKeys) -> None:
         self.writer = writer
         self.stream = writer.stream
-        self._geometry = geometry
+        self.geometry = geometry
         self.layout = Layout()
         self.is_released = False
+        self.lacks_keys = False
+        """Whether `unlock` must succeed before data is read or written."""
+        self.ciphers: dict[int, SectorCipher] = {}
+        """By layer. A plain one has none."""
+        self._keys = keys
+        self._ciphers_by_key: dict[int, SectorCipher] = {}
         self._page_sectors = geometry.page_bytes // SECTOR_BYTES
-        self._all_sectors = (1 << self._page_sectors) - 1
+        self.all_sectors = (1 << self._page_sectors) - 1
         """The bits of a page that a layer holds completely. Such pages share this one number."""
-        self._maps: dict[int, Map] = {}
+        self.maps: dict[int, Map] = {}
         """By layer. A root has none."""
-        self._lock = trio.Lock()
+        self.lock = trio.Lock()
         self._is_quiesced = False
         self._allocating: list[_FirstWrite] | None = None
         """First writes that wait for the next flush. None while no flush for earlier ones is in flight."""
+        self._flushing: list[_FirstWrite] = []
+        """First writes whose flush is in flight."""
         self._written: set[int] = set()
         """The blocks that were written since the layout's tracking was brought up to date."""
         self._is_tracked = True
-        self._merging = (0, 0)
-        """The upper and the lower layer of the running merge. Writes to the upper one go to both."""
-        self._overwritten: Spans | None = None
+        self.mirrored = (0, 0)
+        """The upper and the lower layer of a merge downwards. Writes to the upper one go to both."""
+        self.overwritten: Spans | None = None
         """What the guest has written while a merge reads a page."""
 
     @classmethod
-    async def claim(cls, writer: Writer, geometry: Geometry, check: Callable[[Layout], object]) -> Volume:
+    async def claim(
+        cls, writer: Writer, geometry: Geometry, keys: DiskKeys, check: Callable[[Layout], object]
+    ) -> Volume:
         """Take the set's write lock, load its maps, and return the volume. `check` gets the layout first, and may raise."""
 
         def claimed(record: Record) -> Record:
@@ -93,9 +106,10 @@ class Volume:
                 layout = layout.with_written(None)
             return replace(record, layout=replace(layout, spare=0).pruned()).with_write_lock(writer.write_lock)
 
-        volume = cls(writer, geometry)
+        volume = cls(writer, geometry, keys)
         record = await writer.change(claimed)
         volume.layout = record.layout
+        volume._assign_ciphers()
         for layer, parent in record.layout.layers:
             if parent:
                 await volume._load_map(layer)
@@ -108,20 +122,34 @@ class Volume:
 
     @property
     def is_ready(self) -> bool:
-        """Whether it takes requests now. Otherwise wait for the stream's `changed`, unless it `is_over`."""
-        return not self._is_quiesced and self.stream.has_room and not self.is_over
+        """Whether it takes requests now. Otherwise wait for the stream's `changed`, unless it `is_over` or `lacks_keys`."""
+        return not self._is_quiesced and self.stream.has_room and not self.is_over and not self.lacks_keys
+
+    async def unlock(self) -> None:
+        """Unwrap the layout's keys, unless that is done. Raises Refused if this host lacks their master key."""
+        while self.lacks_keys:
+            self._ciphers_by_key |= await self._keys.ciphers(self.layout)
+            self._assign_ciphers()
+            self.stream.changed.notify()
+
+    def _assign_ciphers(self) -> None:
+        """Give each layer of the layout the cipher of its key, or note that one is missing."""
+        known = self._ciphers_by_key
+        numbers = {layer: self.layout.key_number(layer) for layer, _ in self.layout.layers}
+        self.lacks_keys = any(each.first_layer not in known for each in self.layout.keys)
+        self.ciphers = {layer: known[number] for layer, number in numbers.items() if number in known}
 
     # -------------------------------------------------------------------------------------------------------- requests
 
     def read(self, chain: tuple[int, ...], offset: int, length: int, got: Got) -> None:
         """Read a range, each sector from the first layer of `chain` that holds it. `got` gets the data, or None."""
         if len(chain) == 1:
-            self.stream.read(data_file(chain[0]), offset, length, got)
+            self._read_layer(chain[0], offset, length, got)
             return
         pieces = self._pieces(chain, offset, offset + length)
         if len(pieces) == 1:
             _, _, layer = pieces[0]
-            self.stream.read(data_file(layer), offset, length, got)
+            self._read_layer(layer, offset, length, got)
             return
         whole = bytearray(length)
         results: list[bool] = []
@@ -135,19 +163,26 @@ class Volume:
                 got(whole if all(results) else None)
 
         for start, end, layer in pieces:
-            self.stream.read(data_file(layer), start, end - start, partial(arrived, start))
+            self._read_layer(layer, start, end - start, partial(arrived, start))
+
+    def _read_layer(self, layer: int, offset: int, length: int, got: Got) -> None:
+        """Read a range of one layer, and decrypt it if the layer has a key."""
+        cipher = self.ciphers.get(layer)
+        if cipher is not None:
+            got = partial(_decrypt, cipher, offset, got)
+        self.stream.read(data_file(layer), offset, length, got)
 
     def _masks(self, start: int, end: int) -> Iterator[tuple[int, int]]:
         """Yield the number of each page in a range, with the bits of its sectors in that range."""
-        size = self._geometry.page_bytes
+        size = self.geometry.page_bytes
         for page in range(start // size, -(-end // size)):
             low = max(start - page * size, 0) // SECTOR_BYTES
             high = min(end - page * size, size) // SECTOR_BYTES
             yield page, (1 << high) - (1 << low)
 
-    def _spans(self, page: int, bits: int) -> Iterator[Span]:
+    def spans(self, page: int, bits: int) -> Iterator[Span]:
         """Return the byte ranges of the disk that the set bits of one page of a map stand for."""
-        start = page * self._geometry.page_bytes
+        start = page * self.geometry.page_bytes
         return ((start + low * SECTOR_BYTES, start + high * SECTOR_BYTES) for low, high in bit_runs(bits))
 
     def _pieces(self, chain: tuple[int, ...], start: int, end: int) -> list[tuple[int, int, int]]:
@@ -156,8 +191,8 @@ class Volume:
         for page, wanted in self._masks(start, end):
             for layer in chain:
                 # A root has no map, and holds everything.
-                held = wanted & self._maps[layer].get(page, 0) if layer in self._maps else wanted
-                pieces += [(*span, layer) for span in self._spans(page, held)]
+                held = wanted & self.maps[layer].get(page, 0) if layer in self.maps else wanted
+                pieces += [(*span, layer) for span in self.spans(page, held)]
                 wanted ^= held
                 if not wanted:
                     break
@@ -178,7 +213,7 @@ class Volume:
         if not found:
             return None
         low, high = min(found)
-        size = self._geometry.page_bytes
+        size = self.geometry.page_bytes
         return max(start, low - low % size), min(end, high + -high % size)
 
     def write(
@@ -192,12 +227,15 @@ class Volume:
         end = offset + length
         if self._is_tracked:
             self._written.update(range(offset // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
-        upper, lower = self._merging
-        if layer == upper:
+        cipher = self.ciphers.get(layer)
+        if cipher is not None and data is not None:
+            data = cipher.encrypt(offset, data)
+        upper, lower = self.mirrored
+        if layer == upper:  # both have the newest key
             self.stream.write(data_file(lower), offset, length, data)
-            if self._overwritten is not None:
-                self._overwritten.add(offset, end)
-        held = self._maps.get(layer)
+            if self.overwritten is not None:
+                self.overwritten.add(offset, end)
+        held = self.maps.get(layer)
         is_held = held is None or all(held.get(page, 0) & bits == bits for page, bits in self._masks(offset, end))
         if is_held:
             self.stream.write(data_file(layer), offset, length, data, ignore if syncs else done)
@@ -219,13 +257,26 @@ class Volume:
             for layer in {each[0] for each in batch}:
                 writes = [each[1:] for each in batch if each[0] == layer]
                 self._mark_written(layer, writes)
+            self._flushing = []
             next_batch = self._allocating
             self._allocating = None
             if next_batch:
                 self._allocate(next_batch)
 
         self._allocating = []
+        self._flushing = batch
         self.stream.flush(flushed)
+
+    def written_sectors(self, layer: int, page: int) -> int:
+        """Return the bits of a page's sectors that a layer holds, or will hold when the writes in flight have ended."""
+        bits = self.maps[layer].get(page, 0)
+        page_start = page * self.geometry.page_bytes
+        page_end = page_start + self.geometry.page_bytes
+        for written_layer, start, end, _, _ in (*self._flushing, *(self._allocating or ())):
+            if written_layer == layer and start < page_end and page_start < end:
+                ((_, mask),) = self._masks(max(start, page_start), min(end, page_end))
+                bits |= mask
+        return bits
 
     def _mark_written(self, layer: int, writes: list[tuple[int, int, Done, bool]]) -> None:
         """Set the bits of first writes whose data is durable, and then acknowledge them."""
@@ -235,23 +286,23 @@ class Volume:
                 added[page] = added.get(page, 0) | bits
         plain = [done for _, _, done, syncs in writes if not syncs]
         syncing = [done for _, _, done, syncs in writes if syncs]
-        self._set_bits(layer, added, partial(_tell_all, plain))
+        self.set_bits(layer, added, partial(_tell_all, plain))
         if syncing:
             self.stream.flush(partial(_tell_all, syncing))
 
-    def _set_bits(self, layer: int, added: Map, done: Done = ignore) -> None:
+    def set_bits(self, layer: int, added: Map, done: Done = ignore) -> None:
         """Add bits to a layer's map, and write the changed pages to the copies. `done` is called when they have them."""
-        held = self._maps[layer]
+        held = self.maps[layer]
         for page, bits in added.items():
             bits |= held.get(page, 0)
-            held[page] = self._all_sectors if bits == self._all_sectors else bits
-        self._write_map(layer, added, done)
+            held[page] = self.all_sectors if bits == self.all_sectors else bits
+        self.write_map(layer, added, done)
 
-    def _write_map(self, layer: int, pages: Iterable[int], done: Done = ignore) -> None:
+    def write_map(self, layer: int, pages: Iterable[int], done: Done = ignore) -> None:
         """Store these pages of a map. It writes whole blocks, so that no copy must read one to get its checksum."""
-        held = self._maps[layer]
+        held = self.maps[layer]
         size = self._page_sectors // 8
-        pages_per_block = self._geometry.grain_bytes // size
+        pages_per_block = self.geometry.grain_bytes // size
         runs = Spans()
         for page in pages:
             first = page - page % pages_per_block
@@ -275,19 +326,19 @@ class Volume:
             last = -(-end // size)
             for first in range(start // size, last, _MAP_PAGES_AT_ONCE):
                 length = min(last - first, _MAP_PAGES_AT_ONCE) * size
-                data, missing = await self._salvage(map_file(layer), first * size, length)
+                data, missing = await self.salvage(map_file(layer), first * size, length)
                 lost += missing
                 for at in range(0, len(data), size):
                     bits = int.from_bytes(data[at : at + size], "little")
                     if bits:
-                        held[first + at // size] = self._all_sectors if bits == self._all_sectors else bits
-        self._maps[layer] = held
+                        held[first + at // size] = self.all_sectors if bits == self.all_sectors else bits
+        self.maps[layer] = held
         if lost:
             await self._replace_lost_map(layer, [on_the_disk(map_file(layer), *span) for span in lost])
 
     async def _replace_lost_map(self, layer: int, spans: list[Span]) -> None:
         """Mark the disk's ranges that a lost map covered as lost. Nobody knows which layer has them."""
-        size = self._geometry.page_bytes
+        size = self.geometry.page_bytes
         disk_bytes = max(entry.disk.size_bytes for entry in self.layout.entries)
         used = [(start, min(end, disk_bytes)) for start, end in spans if start < disk_bytes]
         for start, end in used:
@@ -295,12 +346,12 @@ class Volume:
                 await self.stream.wait(partial(self.stream.lose, data_file(layer), page, min(size, end - page)))
         await self.flush()
         for start, end in used:
-            self._maps[layer].update(self._masks(start, end))
+            self.maps[layer].update(self._masks(start, end))
             self.stream.note_damage(data_file(layer), start, end - start)
         pages: list[int] = []
         for start, end in spans:
             pages += range(start // size, end // size)
-        self._write_map(layer, pages)
+        self.write_map(layer, pages)
         await self.flush()
 
     def restore_lost_maps(self) -> None:
@@ -308,12 +359,12 @@ class Volume:
         size = self._page_sectors // 8
         for loss in self.writer.record.lost:
             layer = loss.file // 2
-            is_in_map = loss.file == map_file(layer) and layer in self._maps
+            is_in_map = loss.file == map_file(layer) and layer in self.maps
             if is_in_map and self.is_ready:
                 start, end = in_the_file(loss)
-                self._write_map(layer, range(start // size, -(-end // size)))
+                self.write_map(layer, range(start // size, -(-end // size)))
 
-    async def _salvage(self, file: int, start: int, length: int) -> tuple[bytes, list[Span]]:
+    async def salvage(self, file: int, start: int, length: int) -> tuple[bytes, list[Span]]:
         """Read a range, and return it with its lost parts, which are zeros.
 
         Raises TryAgain while a member is away that may have them, and Lost if the disk has no checksums to mark them.
@@ -336,7 +387,7 @@ class Volume:
         Raises TryAgain while a member is away that may have it.
         """
         lost = Spans()
-        size = self._geometry.page_bytes
+        size = self.geometry.page_bytes
         for page in range(start - start % size, end, size):
             outcome = await self.writer.examine(file, page)
             if outcome.lost and not outcome.is_final:
@@ -346,10 +397,11 @@ class Volume:
         return lost
 
     async def rewrite_lost(self, disk_id: str, offset: int, length: int, data: bytes) -> None:
-        """Write the sectors of a range that the disk cannot read, and no others. Raises Gone."""
-        async with self._lock, self._quiesced():
+        """Write the sectors of a range that the disk cannot read, and no others. Raises Gone, Refused."""
+        async with self.lock, self.quiesced():
+            await self.unlock()
             chain = self.layout.chain(self.layout.get(disk_id).layer)
-            size = self._geometry.page_bytes
+            size = self.geometry.page_bytes
             pieces = self._pieces(chain, offset, offset + length)
             pages = sorted({(data_file(layer), start - start % size) for start, _, layer in pieces})
             outcomes = {page: await self.writer.examine(*page) for page in pages}
@@ -370,10 +422,10 @@ class Volume:
     # ---------------------------------------------------------------------------------------------------------- layers
 
     @asynccontextmanager
-    async def _quiesced(self) -> AsyncIterator[None]:
+    async def quiesced(self) -> AsyncIterator[None]:
         """Hold back new requests for the block, which begins once those in flight have ended and are flushed.
 
-        The caller has `_lock`.
+        The caller has `lock`.
         """
         if self.is_over:
             raise Superseded("the disk has another writer")
@@ -391,10 +443,14 @@ class Volume:
 
         The write lock is released with it if `releases` is set, if another host becomes the holder, or if no disk is left.
         """
-        async with self._lock, self._quiesced():
-            await self._commit(change, releases=releases)
+        async with self.lock, self.quiesced():
+            had_keys = not self.lacks_keys
+            await self.commit(change, releases=releases)
+            if had_keys:  # so that no request meets a new key locked
+                with suppress(Refused):
+                    await self.unlock()
 
-    async def _commit(self, change: Change, *, releases: bool = False) -> None:
+    async def commit(self, change: Change, *, releases: bool = False) -> None:
         """Store a changed layout in the record, with the blocks written so far, and use it. The volume is quiesced."""
         misread = set(self.writer.scrubber.findings.misread)
         tracked = self.layout.with_written(sorted(self._written | misread))
@@ -415,100 +471,11 @@ class Volume:
         with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
             await self.writer.change(changed)
         self.layout = layout
+        self._assign_ciphers()
         self.is_released = releases
         self._written.clear()
         self.writer.scrubber.findings.misread -= misread
         self._is_tracked = any(entry.tracking is not None for entry in layout.entries)
-        self._maps = {layer: self._maps.get(layer, {}) for layer, parent in layout.layers if parent}
-        if releases or self._merging not in layout.merges():
-            self._merging = (0, 0)
-
-    async def merge(self, turn: Turn) -> None:
-        """Copy one layer into the one below it, which no snapshot needs any more, and drop the upper one.
-
-        It does the layout's first possible merge, and stops if the layers change so that this is impossible. Requests go on
-        meanwhile.
-        """
-        async with self._lock, self._quiesced():
-            merges = self.layout.merges()
-            if not merges:
-                return
-            pair = merges[0]
-            self._merging = pair
-        upper, lower = pair
-        pages = sorted(self._maps.get(upper, ()))
-        copied: list[int] = []
-        for page in pages:
-            async with turn(self._geometry.page_bytes), self._lock:
-                if self._merging != pair:
-                    return
-                await self._merge_page(upper, lower, page)
-                copied.append(page)
-                if self.stream.is_full or len(copied) >= _MERGE_PAGES_AT_ONCE:
-                    await self._free_merged(upper, lower, copied)
-                    copied = []
-        await self.flush()
-        async with self._lock, self._quiesced():
-            if self._merging == pair:
-                if lower in self._maps:
-                    self._set_bits(lower, self._maps[upper])
-                    await self.flush()
-                await self._commit(lambda layout: layout.merged(upper, lower))
-
-    async def _free_merged(self, upper: int, lower: int, pages: list[int]) -> None:
-        """Let reads of these pages go to the lower layer, which has their data, and free them in the upper one."""
-        await self.flush()  # most of the syncing, before the guest has to wait
-        async with self._quiesced():
-            held = self._maps[upper]
-            if lower in self._maps:
-                self._set_bits(lower, {page: held[page] for page in pages})
-                await self.flush()
-            for page in pages:
-                del held[page]
-            self._write_map(upper, pages)
-            await self.flush()
-            for page in pages:
-                self.stream.write(data_file(upper), page * self._geometry.page_bytes, self._geometry.page_bytes, None)
-
-    async def _merge_page(self, upper: int, lower: int, page: int) -> None:
-        """Copy the sectors that the upper layer holds of one page to the lower one, with their marks of loss.
-
-        What the guest writes meanwhile goes to both layers, and is not overwritten.
-        """
-        spans = list(self._spans(page, self._maps[upper][page]))
-        start = spans[0][0]
-        length = spans[-1][1] - start
-        await self.stream.changed.until(lambda: self.stream.has_room)
-        await self._compare_unchecked_page(data_file(upper), page * self._geometry.page_bytes)
-
-        skipped = Spans()
-        self._overwritten = skipped
-        data = b""
-        lost: list[Span] = []
-        try:
-            has_data = await self.stream.fetch(data_file(upper), start, length, EXTENTS, 1)
-            if has_data:
-                data, lost = await self._salvage(data_file(upper), start, length)
-        finally:
-            self._overwritten = None
-
-        for gap in skipped.gaps_in(spans):
-            for low, high in overlaps(lost, *gap):
-                self.stream.lose(data_file(lower), low, high - low)
-                self.stream.note_damage(data_file(lower), low, high - low)
-                skipped.add(low, high)
-        for gap_start, gap_end in skipped.gaps_in(spans):
-            if data:
-                runs = data_runs(data, gap_start - start, gap_end - start, self._geometry.grain_bytes)
-            else:
-                runs = [(gap_start - start, gap_end - start, False)]
-            for low, high, is_data in runs:
-                self.stream.write(data_file(lower), start + low, high - low, data[low:high] if is_data else None)
-
-    async def _compare_unchecked_page(self, file: int, page: int) -> None:
-        """Compare the copies of a page that may lack checksums, so that a merge spreads no damage. Raises TryAgain."""
-        if self.writer.has_checksums:
-            return
-        outcome = await self.writer.examine(file, page)
-        if outcome.doubtful_count and not outcome.is_final:
-            raise TryAgain("two copies of the disk differ, and the third is away")
+        self.maps = {layer: self.maps.get(layer, {}) for layer, parent in layout.layers if parent}
+        if releases or self.mirrored not in layout.merges():
+            self.mirrored = (0, 0)

@@ -333,7 +333,7 @@ class Writer:
 
     def _hello(self, store: str) -> Hello:
         """Return the first message of a connection to this set's copy in a store."""
-        return Hello(store, self.group, self._context.host, knows_checksums=True)
+        return Hello(store, self.group, self._context.host, knows_checksums=True, knows_keys=True)
 
     def _on_replies(self, link: Link) -> None:
         """Pass a link's replies or failure on to the stream. End the epoch if a current copy has failed."""

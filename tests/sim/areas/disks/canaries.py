@@ -13,6 +13,7 @@ from scheduler.libvirt.ring_disks import catalog, election, links, loading, quor
 from scheduler.libvirt.ring_disks.checked_files import CheckedFiles
 from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.layout import Layout
+from scheduler.libvirt.ring_disks.merges import DownwardMerge, Merge
 from scheduler.libvirt.ring_disks.messages import WRITE, split_key
 from scheduler.libvirt.ring_disks.record import Status
 from scheduler.libvirt.ring_disks.repair import Outcome, Participants, Repair, Tiers
@@ -297,8 +298,8 @@ CANARIES = (
     _in_episode(
         "a merge spreads rot",
         5,
-        Volume,
-        "_compare_unchecked_page",
+        Merge,
+        "_prepare_read",
         _does_nothing,
         ROT,
         {**NO_CHECKSUMS, "after the rot": "merge", **ROTTEN},
@@ -372,7 +373,9 @@ CANARIES = (
     # Space
     _in_episode("guests take the reserve", 1, Copy, "_require_reserve", _nothing, FULL),
     _in_episode("a full ring serves no reads", 1, writer.Writer, "_check_room", _nothing, FULL),
-    _in_episode("a merge frees nothing before its end", 2, Volume, "_free_merged", _does_nothing, FULL, NO_RESERVE),
+    _in_episode(
+        "a merge frees nothing before its end", 2, DownwardMerge, "_free_copied", _does_nothing, FULL, NO_RESERVE
+    ),
     _in_episode("a merge has no ballast to drop", 1, Room, "drop_ballast", _nothing, FULL, NO_RESERVE),
     _in_episode("a full ring holds writes that need no room", 1, Copy, "accept", _stays_refused, FULL),
     # Speed

@@ -22,6 +22,7 @@ from scheduler.libvirt.ring_disks.catalog import catalog_of
 from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks.keys import DiskKeys
 from scheduler.libvirt.ring_disks.node import Machine, Node
 from scheduler.libvirt.ring_disks.quorum import newest
 from scheduler.libvirt.ring_disks.record import Record, Status
@@ -38,6 +39,7 @@ GEOMETRY = Geometry(grain_bytes=512, block_bytes=1024, page_bytes=4096, region_b
 """Some runs have a grain of two sectors instead."""
 ZONES = {"a": 0, "b": 1, "c": 2, "d": 2, "e": 0}
 HEARTBEAT_S = 1.0
+FIRST_MASTER = "master 1"
 _COMPARING = (messages.DIGESTS, messages.CHECK)
 
 
@@ -66,6 +68,7 @@ class Ring:
         """By replica set: how often a copy was asked to read its data for a comparison."""
         self.has_gone_on_without_a_block = False
         """Whether a repair has marked a block as lost on a copy that was behind."""
+        self.master_keys = {FIRST_MASTER: bytes(32)}
         self.audit = Audit()
         self.hosts = {name: Host(self, name) for name in names}
 
@@ -180,6 +183,7 @@ class Host:
         random = self.world.stream(f"storage {name}")
         self.drive = Drive(random, lambda: self.world.now_s, partial(ring_.cache_losses.append, name))
         self.drive.got_rot = self._got_rot
+        self.master_keys = dict(ring_.master_keys)
         self.boot = 0
         self.has_power = True
         self.clock_error_s = self.disk_delay_s = self.frozen_until_s = 0.0
@@ -232,6 +236,7 @@ class Service(Process):
             f"boot {host.boot}",
             self.random,
             lambda: BASE_US / 1e6 + self.world.now_s + host.clock_error_s,
+            DiskKeys(self._load_master_keys, self.random_bytes),
             host.ring.geometry,
         )
         self.node = Node(host.name, machine, self.world.nursery)
@@ -266,6 +271,10 @@ class Service(Process):
         """Give it the ring's present settings. A service that starts later reads them by itself."""
         if self.is_listening:
             self.node.nursery.start_soon(self._configure)
+
+    async def _load_master_keys(self) -> dict[str, bytes]:
+        await trio.lowlevel.checkpoint()
+        return dict(self.host.master_keys)
 
     def _step(self) -> None:
         self.check_alive()

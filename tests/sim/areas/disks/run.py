@@ -12,7 +12,19 @@ from unittest.mock import patch
 import trio
 
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import header, node, peers, repair, room, speed, stamps, stream, upkeep, volume
+from scheduler.libvirt.ring_disks import (
+    header,
+    merges,
+    node,
+    peers,
+    repair,
+    room,
+    speed,
+    stamps,
+    stream,
+    upkeep,
+    volume,
+)
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from tests.sim.areas.disks.calm import Calm, until, within
 from tests.sim.areas.disks.controller import STEPS, Controller, Managed
@@ -100,7 +112,7 @@ def small_limits(
             (speed, "CELLS_AT_FIRST", 8),
             (speed, "_CELLS", (4, 12)),  # a disk has as few as 20 cells, so more would never be reached
             (upkeep, "CHECK_EVERY_S", check_every_s),
-            (volume, "_MERGE_PAGES_AT_ONCE", 3),
+            (merges, "_PAGES_AT_ONCE", 3),
             (volume, "BLOCK_BYTES", GEOMETRY.page_bytes),
         ):
             stack.enter_context(patch.object(owner, name, value))

@@ -1,0 +1,259 @@
+"""Joins a layer that nothing names with its only child, while the guest goes on.
+
+Problem: a deleted snapshot must give its space back, and a plain layer must get a key. Both must work with little room, and
+go on after a crash.
+
+Idea: copy page by page, and free the source as the merge goes. A merge goes downwards, since the upper layer is usually
+the smaller one. It goes upwards if only the upper layer has the newest key; see `Layout.with_key`.
+
+Invariants:
+- No step changes what a disk or snapshot reads. Marks of lost sectors are copied like data.
+- Downwards, a merge makes durable in turn: the lower data, the lower bits, and the cleared upper bits. Only then does it
+  free the upper data.
+- Upwards, it makes durable in turn: the upper data, and the upper bits. Only then does it free the lower data.
+- A layer that becomes a root has no data without a bit, since it then loses its map.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from scheduler.drivers.hypervisor import TryAgain
+from scheduler.libvirt.ring_disks.layout import data_file
+from scheduler.libvirt.ring_disks.messages import EXTENTS
+from scheduler.libvirt.ring_disks.pace import Turn
+from scheduler.libvirt.ring_disks.spans import Span, Spans, data_runs, overlaps
+from scheduler.libvirt.ring_disks.volume import Map, Volume
+
+_PAGES_AT_ONCE = 8
+"""A merge holds the guest's requests once for so many pages. On a full ring it frees each page at once."""
+_SCAN_BYTES = 1 << 30
+
+
+async def merge(volume: Volume, turn: Turn, report: Callable[[float], None]) -> None:
+    """Do the layout's first possible merge. Stop if the layers change so that it is impossible, or no longer comes first.
+
+    `report` gets how much of a merge upwards is done, 0..1. Raises TryAgain if it has to wait, and Refused without a key.
+    """
+    merges = volume.layout.merges()
+    if not merges:
+        return
+    upper, lower = merges[0]
+    if volume.layout.key_number(upper) != volume.layout.key_number(lower):
+        await volume.unlock()
+    if volume.layout.merges_upwards(upper, lower):
+        await UpwardMerge(volume, upper, lower).run(turn, report)
+    else:
+        await DownwardMerge(volume, upper, lower).run(turn)
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """A part of one page of a layer, as it is stored."""
+
+    layer: int
+    start: int
+    data: bytes
+    """Empty if it is a hole."""
+    lost: list[Span]
+
+
+class Merge:
+    """What both directions share: copying sectors from one of the two layers to the other."""
+
+    def __init__(self, volume: Volume, upper: int, lower: int) -> None:
+        self._volume = volume
+        self._stream = volume.stream
+        self._page_bytes = volume.geometry.page_bytes
+        self._upper = upper
+        self._lower = lower
+        self._has_one_key = volume.layout.key_number(upper) == volume.layout.key_number(lower)
+        self._ciphers = volume.ciphers
+
+    async def _prepare_read(self, layer: int, page: int) -> None:
+        """Wait for room in the stream. If the page may lack checksums, compare its copies. Raises TryAgain."""
+        await self._stream.changed.until(lambda: self._stream.has_room)
+        writer = self._volume.writer
+        if writer.has_checksums:
+            return
+        outcome = await writer.examine(data_file(layer), page * self._page_bytes)
+        if outcome.doubtful_count and not outcome.is_final:
+            raise TryAgain("two copies of the disk differ, and the third is away")
+
+    async def _read(self, layer: int, spans: list[Span]) -> _Part:
+        """Read a layer from the first to the last of these ranges of one page. Raises TryAgain."""
+        start = spans[0][0]
+        length = spans[-1][1] - start
+        has_data = await self._stream.fetch(data_file(layer), start, length, EXTENTS, 1)
+        if not has_data:
+            return _Part(layer, start, b"", [])
+        data, lost = await self._volume.salvage(data_file(layer), start, length)
+        return _Part(layer, start, data, lost)
+
+    def _write(self, target: int, part: _Part, spans: list[Span]) -> None:
+        """Write these ranges of a part to the other layer, with their marks of loss. Zeros take no space there."""
+        file = data_file(target)
+        lost = Spans()
+        for span in spans:
+            for low, high in overlaps(part.lost, *span):
+                self._stream.lose(file, low, high - low)
+                self._stream.note_damage(file, low, high - low)
+                lost.add(low, high)
+        data = part.data
+        if not self._has_one_key and part.layer in self._ciphers:
+            data = bytes(self._ciphers[part.layer].decrypt(part.start, data))
+        for start, end in lost.gaps_in(spans):
+            if not data:
+                self._stream.write(file, start, end - start, None)
+                continue
+            for low, high, has_data in data_runs(
+                data, start - part.start, end - part.start, self._volume.geometry.grain_bytes
+            ):
+                run = data[low:high] if has_data else None
+                if run is not None and not self._has_one_key:
+                    run = self._ciphers[target].encrypt(part.start + low, run)
+                self._stream.write(file, part.start + low, high - low, run)
+
+    def _free(self, layer: int, pages: list[int]) -> None:
+        """Free these pages of a layer. No read may be in flight, because one that is repeated would come after this."""
+        for page in pages:
+            self._stream.write(data_file(layer), page * self._page_bytes, self._page_bytes, None)
+
+
+class DownwardMerge(Merge):
+    """Copies the upper layer into the lower one, which takes its place. Meanwhile the guest's writes go to both."""
+
+    async def run(self, turn: Turn) -> None:
+        """Merge, unless the layers change so that this is impossible."""
+        volume = self._volume
+        pair = self._upper, self._lower
+        async with volume.lock, volume.quiesced():
+            if pair not in volume.layout.merges():
+                return
+            volume.mirrored = pair
+        pages = sorted(volume.maps.get(self._upper, ()))
+        copied: list[int] = []
+        for page in pages:
+            async with turn(self._page_bytes), volume.lock:
+                if volume.mirrored != pair:
+                    return
+                await self._copy_page(page)
+                copied.append(page)
+                if self._stream.is_full or len(copied) >= _PAGES_AT_ONCE:
+                    await self._free_copied(copied)
+                    copied = []
+        await volume.flush()
+        async with volume.lock, volume.quiesced():
+            if volume.mirrored == pair:
+                if self._lower in volume.maps:
+                    volume.set_bits(self._lower, volume.maps[self._upper])
+                    await volume.flush()
+                await volume.commit(lambda layout: layout.merged(*pair))
+
+    async def _copy_page(self, page: int) -> None:
+        """Copy the sectors that the upper layer holds of one page. What the guest writes meanwhile is not overwritten."""
+        volume = self._volume
+        spans = list(volume.spans(page, volume.maps[self._upper][page]))
+        await self._prepare_read(self._upper, page)
+        overwritten = Spans()
+        volume.overwritten = overwritten
+        try:
+            part = await self._read(self._upper, spans)
+        finally:
+            volume.overwritten = None
+        self._write(self._lower, part, overwritten.gaps_in(spans))
+
+    async def _free_copied(self, pages: list[int]) -> None:
+        """Let reads of these pages go to the lower layer, which has their data, and free them in the upper one."""
+        volume = self._volume
+        await volume.flush()  # most of the syncing, before the guest has to wait
+        async with volume.quiesced():
+            held = volume.maps[self._upper]
+            if self._lower in volume.maps:
+                volume.set_bits(self._lower, {page: held[page] for page in pages})
+                await volume.flush()
+            for page in pages:
+                del held[page]
+            volume.write_map(self._upper, pages)
+            await volume.flush()
+            self._free(self._upper, pages)
+
+
+class UpwardMerge(Merge):
+    """Copies into the upper layer what it reads from the lower one, and drops that. The upper bits record how far it is."""
+
+    @property
+    def _is_first(self) -> bool:
+        """Whether it is still the layout's first possible merge."""
+        return self._volume.layout.merges()[:1] == [(self._upper, self._lower)] and not self._volume.is_over
+
+    async def run(self, turn: Turn, report: Callable[[float], None]) -> None:
+        """Merge, unless another merge comes first meanwhile. Raises TryAgain while the ring is full."""
+        volume = self._volume
+        async with volume.lock:
+            if not self._is_first:
+                return
+            volume.mirrored = (0, 0)  # a merge downwards that has failed would go on writing
+        size_bytes = max(entry.disk.size_bytes for entry in volume.layout.entries)
+        copied: Map = {}
+        async with aclosing(self._pages(size_bytes)) as pages:
+            async for page, held in pages:
+                report(min(1.0, page * self._page_bytes / size_bytes))
+                async with turn(self._page_bytes), volume.lock:
+                    if not self._is_first:
+                        return
+                    copied[page] = await self._copy_page(page, held)
+                    if len(copied) >= _PAGES_AT_ONCE:
+                        await self._free_copied(copied)
+                        copied = {}
+        async with volume.lock:
+            if not self._is_first:
+                return
+            await self._free_copied(copied)
+            async with volume.quiesced():
+                await volume.commit(lambda layout: layout.merged_upwards(self._upper, self._lower))
+
+    async def _pages(self, size_bytes: int) -> AsyncGenerator[tuple[int, int]]:
+        """Yield the number of each page that is left to do, with the bits of the sectors that the lower layer holds."""
+        volume = self._volume
+        if self._lower in volume.maps:
+            for page, held in sorted(volume.maps[self._lower].items()):
+                if held & ~volume.maps.get(self._upper, {}).get(page, 0):
+                    yield page, held
+            return
+        # A root holds everything. Its holes matter only where a crash has left data without a bit in the upper layer.
+        offset = 0
+        while offset < size_bytes and self._is_first:
+            end = min(offset + _SCAN_BYTES, size_bytes)
+            found = await volume.next_data((self._upper, self._lower), offset, end)
+            start, offset = found or (end, end)
+            for page in range(start // self._page_bytes, -(-offset // self._page_bytes)):
+                if volume.maps.get(self._upper, {}).get(page) != volume.all_sectors:
+                    yield page, volume.all_sectors
+            while volume.maps.get(self._upper, {}).get(offset // self._page_bytes) == volume.all_sectors:
+                offset += self._page_bytes
+
+    async def _copy_page(self, page: int, held: int) -> int:
+        """Copy those sectors in `held` that the guest has not written, and return their bits. Raises TryAgain."""
+        volume = self._volume
+        wanted = held & ~volume.written_sectors(self._upper, page)
+        if not wanted:
+            return 0
+        await self._prepare_read(self._lower, page)
+        part = await self._read(self._lower, list(volume.spans(page, wanted)))
+        if self._stream.is_full:
+            raise TryAgain("the ring is full, so the disk's encryption waits")
+        wanted &= ~volume.written_sectors(self._upper, page)
+        self._write(self._upper, part, list(volume.spans(page, wanted)))
+        return wanted
+
+    async def _free_copied(self, copied: Map) -> None:
+        """Let reads of the copied sectors go to the upper layer, and free their pages in the lower one."""
+        volume = self._volume
+        await volume.flush()
+        volume.set_bits(self._upper, {page: bits for page, bits in copied.items() if bits})
+        await volume.flush()  # most of the syncing, before the guest has to wait
+        async with volume.quiesced():
+            self._free(self._lower, list(copied))
