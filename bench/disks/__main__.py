@@ -3,6 +3,7 @@
     python -m bench.disks
     python -m bench.disks --systems ring --cases flush --rounds 1 --seconds 10
     python -m bench.disks --systems ring ring-tls --beside ../last-release
+    python -m bench.disks --systems ring-tls --cases write --prototype ../sealed_floor.py
 
 `make bench-disks` installs what it needs, and runs it. `catch-up` needs root. Exits with 1 if a target is missed.
 """
@@ -13,7 +14,6 @@ import argparse
 import os
 import shutil
 import signal
-import statistics
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
@@ -35,9 +35,10 @@ from scheduler.libvirt.wire import first_error
 CASES: Final = (*rates.CASES, *upkeep.CASES)
 BESIDE_TARGET: Final = 0.85
 """The least share of another version's rate."""
+PROTOTYPE: Final = "prototype"
 
 
-def ratios(case: rates.Case, found: Mapping[str, Sequence[float]]) -> list[Figure]:
+def ratios(case: rates.Case, found: Mapping[str, rates.Result]) -> list[Figure]:
     """Our median over Ceph's and over another version's, for each pair that was measured."""
     pairs = (
         ("ring", "ceph", case.target),
@@ -45,16 +46,48 @@ def ratios(case: rates.Case, found: Mapping[str, Sequence[float]]) -> list[Figur
         ("ring", "other", BESIDE_TARGET),
         ("ring-tls", "other-tls", BESIDE_TARGET),
     )
-    medians = {name: statistics.median(each) for name, each in found.items()}
     return [
-        Figure(f"{case.title}, {ours}", medians[ours] / medians[theirs], f"times {theirs}", at_least=target)
+        Figure(f"{case.title}, {ours}", found[ours].rate / found[theirs].rate, f"times {theirs}", at_least=target)
         for ours, theirs, target in pairs
         if ours in found and theirs in found
     ]
 
 
+def cpu_ratios(case: rates.Case, found: Mapping[str, rates.Result]) -> list[Figure]:
+    """Return the CPU time of `ring-tls` over the prototype's, for each kind of host, if the case has a target for it."""
+    if case.cpu_target is None or not {"ring-tls", PROTOTYPE} <= found.keys():
+        return []
+    hosts = zip(("the writer's host", "another host"), found["ring-tls"].cpu_us, found[PROTOTYPE].cpu_us, strict=True)
+    return [
+        Figure(f"{case.title}, ring-tls, CPU on {host}", ours / theirs, "times the prototype", at_most=case.cpu_target)
+        for host, ours, theirs in hosts
+    ]
+
+
+def print_tables(results: Mapping[rates.Case, Mapping[str, rates.Result]]) -> None:
+    """Print the rates, and the CPU times of the systems that have them."""
+    rate_cells: dict[str, dict[str, str]] = {}
+    cpu_cells: dict[str, dict[str, str]] = {}
+    for case, found in results.items():
+        rate_cells[case.title] = {name: f"{each.rate:,.0f}" for name, each in found.items()}
+        cpu_cells[case.title] = {
+            name: " / ".join(f"{us:,.0f}" for us in each.cpu_us) for name, each in found.items() if each.cpu_us
+        }
+    _print_table("requests a second", rate_cells, 12)
+    _print_table("CPU us, writer's host / other", cpu_cells, 18)
+
+
+def _print_table(title: str, rows: Mapping[str, Mapping[str, str]], width: int) -> None:
+    names = dict.fromkeys(name for row in rows.values() for name in row)
+    if not names:
+        return
+    print(f"{title:30}" + "".join(name.rjust(width) for name in names))
+    for row_title, row in rows.items():
+        print(f"{row_title:30}" + "".join(row.get(name, "-").rjust(width) for name in names))
+
+
 def compare(folder: Path, cases: Sequence[rates.Case], arguments: argparse.Namespace) -> list[Figure]:
-    """Print the table of rates, and return the ratios."""
+    """Print the tables, and return the ratios."""
     stores: dict[str, DiskStore] = {}
     systems = {name: start for name, start in STORES.items() if name in arguments.systems}
     if arguments.beside and "ring" in systems:
@@ -74,10 +107,13 @@ def compare(folder: Path, cases: Sequence[rates.Case], arguments: argparse.Names
             if any(case.start is not rates.Start.THIN for case in cases):
                 rates.add_full_disk(store)
         results = {case: rates.measure(stores, case, arguments.rounds, arguments.seconds) for case in cases}
-    print(f"{'requests a second':30}" + "".join(f"{name:>12}" for name in stores))
-    for case, found in results.items():
-        print(f"{case.title:30}" + "".join(f"{statistics.median(each):12,.0f}" for each in found.values()))
-    return [figure for case, found in results.items() for figure in ratios(case, found)]
+    if arguments.prototype:
+        say("measuring the prototype")
+        for case, result in rates.measure_prototype(arguments.prototype, folder / PROTOTYPE, arguments.seconds).items():
+            if case in results:
+                results[case][PROTOTYPE] = result
+    print_tables(results)
+    return [figure for case, found in results.items() for figure in ratios(case, found) + cpu_ratios(case, found)]
 
 
 def _arguments() -> argparse.Namespace:
@@ -90,7 +126,10 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=1.5, help="of each run; default: %(default)s")
     parser.add_argument("--folder", type=Path, help="where the data goes; it needs 25 GB")
     parser.add_argument("--beside", type=Path, metavar="CHECKOUT", help="also measure the ring of that version")
+    parser.add_argument("--prototype", type=Path, metavar="SCRIPT", help="compare CPU times with those of that program")
     arguments = parser.parse_args()
+    if arguments.prototype and not arguments.prototype.is_file():
+        parser.error(f"there is no file {arguments.prototype}")
     if arguments.beside and not (arguments.beside / "ringstead").is_dir():
         parser.error(f"{arguments.beside} is no checkout of Ringstead")
     if arguments.rounds < 1 or not 0.1 <= arguments.seconds <= 3600:

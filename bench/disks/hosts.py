@@ -21,12 +21,14 @@ from typing import Any, Final
 import trio
 
 from bench.systems.base import SystemFailed, free_port
+from proxy.store.encryption.keyring import master_id
 from ringstead.node.certificates import issue_all
 from ringstead.one_machine.hosts.namespaces import Namespaces, last_words
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
-from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
+from ringstead.settings.cluster_key import load_key_generations, load_wire_key, make_cluster_key
 from ringstead.settings.config import RING_DISKS, ComputeConfig
 from ringstead.settings.config_file import render
+from ringstead.settings.master_keys import derive_masters
 from ringstead.settings.wire_tls import TlsFiles
 from scheduler.drivers.nbd import ALLOCATION, NbdClient
 from scheduler.drivers.replication import CopyState, Replication, RingSettings
@@ -106,6 +108,7 @@ class ProcessHost(Host):
     def __init__(self, name: str, key_file: Path, address: str, namespaces: Namespaces | None) -> None:
         super().__init__(name, key_file.parent / name, Access(load_wire_key(key_file)))
         self.address, self.namespaces = address, namespaces
+        self.key_file = key_file
         self.checkout = _CHECKOUT
         self.log = self.folder / "service.log"
         self._process: subprocess.Popen[bytes] | None = None
@@ -159,13 +162,16 @@ class Hosts:
     def __init__(self, hosts: list[ProcessHost], switch: Namespaces | None) -> None:
         self.all, self._switch = hosts, switch
 
-    async def start(self, *, checksums: bool = True) -> None:
-        """Start them, and configure the ring with its default settings."""
+    async def start(self, *, checksums: bool = True, encrypts: bool = False) -> None:
+        """Start them, and configure the ring with its default settings. With `encrypts`, every disk gets a key."""
         async with trio.open_nursery() as nursery:
             for host in self.all:
                 nursery.start_soon(host.start)
         stores = (ring.Store(h.sr, h.name, h.name, (1, zone), h.address) for zone, h in enumerate(self.all))
         config = ring.RingConfig(tuple(stores), RingSettings().repair_bytes_per_s, checksums=checksums)
+        if encrypts:
+            (first_master,) = derive_masters(load_key_generations(self.all[0].key_file))
+            config = replace(config, master_id=master_id(first_master), encrypts=True)
         for host in self.all:
             await host.call(ring.Configure(host.name, config, ((host.sr, str(host.directory)),)))
         await trio.sleep(1.5)  # a host asks again after a second if another was not configured yet

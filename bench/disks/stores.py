@@ -16,6 +16,7 @@ import trio
 from bench.disks.hosts import SERVER, Hosts, three_hosts
 from bench.systems.base import POLL_S, SystemFailed, program, wait_s
 from bench.systems.ceph import Rados
+from bench.systems.usage import exact_cpu_of
 from scheduler.libvirt.calls import ring
 
 _SECURE: Final = "".join(f"ms {kind} mode = secure\n" for kind in ("cluster", "service", "client"))
@@ -38,6 +39,9 @@ class DiskStore(Protocol):
 
     def drop_caches(self) -> None:
         """After this, reads come from the device."""
+
+    def cpu_s(self) -> list[float]:
+        """Return each host's CPU time so far, the writer's first. Empty for a system that is not the ring."""
 
 
 class Ring:
@@ -73,6 +77,10 @@ class Ring:
                 os.fsync(file.fileno())
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
+    def cpu_s(self) -> list[float]:
+        """See `DiskStore`. A service's worker processes count too."""
+        return [exact_cpu_of(host.pid) for host in self.hosts.all]
+
 
 class _ThroughQemu:
     """Each disk has a qemu-storage-daemon, which runs the block driver that a guest's QEMU would."""
@@ -83,6 +91,9 @@ class _ThroughQemu:
 
     def uri(self, name: str) -> str:
         return f"nbd+unix:///disk?socket={self._folder / name}.nbd"
+
+    def cpu_s(self) -> list[float]:
+        return []
 
     def close(self) -> None:
         for name in list(self._daemons):
@@ -163,12 +174,14 @@ class Rbd(_ThroughQemu):
 
 
 @contextmanager
-def ring_store(folder: Path, *, tls: bool, apart: bool = False, checkout: Path | None = None) -> Iterator[Ring]:
+def ring_store(
+    folder: Path, *, tls: bool, encrypts: bool = False, apart: bool = False, checkout: Path | None = None
+) -> Iterator[Ring]:
     """Run three disk services, of this version or of the one in `checkout`."""
     with three_hosts(folder, tls=tls, apart=apart) as hosts:
         for host in hosts.all:
             host.checkout = checkout or host.checkout
-        trio.run(hosts.start)
+        trio.run(partial(hosts.start, encrypts=encrypts))
         yield Ring(hosts)
 
 
@@ -194,7 +207,7 @@ def _local_store(folder: Path) -> Iterator[Local]:
 STORES: Final = {
     "ring": partial(ring_store, tls=False),
     "ceph": _ceph_store,
-    "ring-tls": partial(ring_store, tls=True),
+    "ring-tls": partial(ring_store, tls=True, encrypts=True),
     "ceph-secure": partial(_ceph_store, settings=_SECURE),
     "local": _local_store,
 }

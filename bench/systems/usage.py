@@ -47,7 +47,7 @@ def activity_of(pid: int) -> Activity:
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with suppress(OSError):
             wake_ups[thread.name] = _numbers(pid, f"task/{thread.name}/status")["voluntary_ctxt_switches"]
-    return Activity(time.clock_gettime(~pid << 3 | 2), wake_ups)  # the id that clock_getcpuclockid(3) gives
+    return Activity(_clock_s(pid), wake_ups)
 
 
 def tree_of(roots: Iterable[int]) -> list[int]:
@@ -87,6 +87,16 @@ def cpu_of(roots: Iterable[int]) -> float:
     return ticks / _TICKS
 
 
+def exact_cpu_of(root: int) -> float:
+    """Return the processor seconds of a tree, by its processes' CPU clocks. Ended children count in steps of 10 ms."""
+    total_s = 0.0
+    for process in tree_of([root]):
+        with suppress(OSError):
+            ended_ticks = sum(int(field) for field in _stat(process)[13:15])
+            total_s += _clock_s(process) + ended_ticks / _TICKS
+    return total_s
+
+
 def disk_written_bytes(folder: Path) -> int | None:
     """Bytes written so far to the disk that the folder is on, by anybody, journal included; None if it isn't known.
 
@@ -109,6 +119,10 @@ def disk_use(folder: Path) -> dict[str, int]:
             with suppress(FileNotFoundError):
                 used[f"{parent}/{name}"] = os.lstat(f"{parent}/{name}").st_blocks * _SECTOR_BYTES
     return used
+
+
+def _clock_s(process: int) -> float:
+    return time.clock_gettime(~process << 3 | 2)  # the id that clock_getcpuclockid(3) gives
 
 
 def _stat(process: int) -> list[str]:
