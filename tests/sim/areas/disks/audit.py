@@ -8,10 +8,12 @@ from itertools import combinations
 from scheduler.libvirt.ring_disks.checked_files import file_name
 from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
+from scheduler.libvirt.ring_disks.layout import data_file
 from scheduler.libvirt.ring_disks.messages import region_key
 from scheduler.libvirt.ring_disks.quorum import has_quorum, newest
 from scheduler.libvirt.ring_disks.record import Record, Status
 from tests.sim.areas.disks.damage import Damage
+from tests.sim.areas.disks.model import is_plain
 from tests.sim.areas.disks.storage import ZEROS, CopyFolder
 from tests.sim.world import Violation
 
@@ -81,3 +83,16 @@ def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None, dam
                 if has_equal_stamps and len(values) > 1 and damage.touched.isdisjoint(damage.reach(name, [sector])):
                     stores = f"{first.status.store} and {second.status.store}"
                     raise Violation(f"{stores} differ in sector {sector} of {name}, unnoticed")
+
+
+def check_encrypted(status: Status, folder: CopyFolder) -> None:
+    """No layer with a key has plain text in that copy. Raises Violation."""
+    if status.record is None:
+        return
+    layout = status.record.layout
+    for layer, _ in layout.layers:
+        name = file_name(data_file(layer))
+        if layout.key_number(layer) and name in folder.files:
+            for sector, stored in folder.files[name].cached.items():
+                if is_plain(stored, sector):
+                    raise Violation(f"{status.store} has plain text in sector {sector} of {name}")

@@ -10,6 +10,7 @@ import trio
 from scheduler.drivers.replication import COPIES
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks.checked_files import file_name
+from scheduler.libvirt.ring_disks.keys import needs_wrapping
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Host, Ring
 from tests.sim.areas.disks.storage import ZEROS
@@ -112,6 +113,10 @@ def unsettled(hosts: Ring, disk: Managed) -> str:
         return f"{disk.disk.disk_id} has copies on {stores} and is current on {current_}, but its record is {record}"
     if record.layout.merges() or record.layout.spare:
         return f"{disk.disk.disk_id} has layers that nothing needs: {record.layout}"
+    if disk.is_encrypted and (not record.layout.keys or record.layout.unconverted_count):
+        return f"{disk.disk.disk_id} is not encrypted: {record.layout}"
+    if needs_wrapping(record.layout, hosts.config.master_id):
+        return f"{disk.disk.disk_id} has a key under an earlier master key"
     writers = (host.service.node.opened.get(disk.group) for host in hosts.hosts.values())
     return f"{disk.disk.disk_id} is being repaired" * any(each and each.writer.is_working for each in writers)
 

@@ -11,9 +11,10 @@ from unittest.mock import patch
 
 from scheduler.libvirt.ring_disks import catalog, election, links, loading, quorum, upkeep, writer
 from scheduler.libvirt.ring_disks.checked_files import CheckedFiles
+from scheduler.libvirt.ring_disks.cipher import SectorCipher
 from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.layout import Layout
-from scheduler.libvirt.ring_disks.merges import DownwardMerge, Merge
+from scheduler.libvirt.ring_disks.merges import DownwardMerge, Merge, UpwardMerge
 from scheduler.libvirt.ring_disks.messages import WRITE, split_key
 from scheduler.libvirt.ring_disks.record import Status
 from scheduler.libvirt.ring_disks.repair import Outcome, Participants, Repair, Tiers
@@ -25,6 +26,7 @@ from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.ring_disks.stream import Stream
 from scheduler.libvirt.ring_disks.volume import Volume
 from tests.sim.area import Canary
+from tests.sim.areas.disks.controller import KEY_STEPS
 from tests.sim.world import NO_FOCUS, Focus
 
 KILL, POWER, BLACKOUT = "a process is killed", "a machine loses power", "all machines lose power"
@@ -33,6 +35,9 @@ CUT, SLOW = "a machine is cut off", "a machine's network is slow"
 ROT, LOSS, FULL, SLOW_COPY = "copies rot in turn", "a block is lost", "the ring fills up", "one copy is slow"
 NO_CHECKSUMS = {"checksums": "never"}
 ROTTEN = {"the damage": "sectors", "a sector": "rots"}
+CONVERSION = "a conversion is interrupted"
+CONVERTS = {"checksums": "always", "encryption": "on request", "key steps": {"encrypt": 5}, "step gap": 1.0}
+BLACKOUTS = {"crashes": "all", "power": "fails", "the guest": "is idle"}
 NO_RESERVE = {"the reserve": "is taken", "deleted first": "the oldest"}
 
 
@@ -61,6 +66,7 @@ def _bug(
         "request gap": request_gap_s,
         "steps": dict.fromkeys(steps or ("find",), 1),
         "episode": "a guest migrates",
+        "encryption": "never",
         **also,
     }
     replaced = partial(_replacing, owner, attribute, wrong)
@@ -192,6 +198,25 @@ def _keeps_its_open_files(real, store, groups):
     for copy in store._copies.values():
         copy.require_same_files = copy.files._require_path = _nothing
     real(store, groups | set(store._copies))
+
+
+def _sees_only_the_map(real, volume, layer, page):
+    return volume.maps[layer].get(page, 0)
+
+
+async def _sets_bits_at_once(real, merge, copied):
+    merge._volume.set_bits(merge._upper, {page: bits for page, bits in copied.items() if bits})
+    await real(merge, copied)
+
+
+async def _frees_at_once(real, merge, copied):
+    merge._free(merge._lower, list(copied))
+    await real(merge, copied)
+
+
+def _scans_the_root_alone(real, volume, chain, start, end):
+    is_conversion = len(chain) == 2 and volume.layout.merges_upwards(*chain)
+    return real(volume, chain[1:] if is_conversion else chain, start, end)
 
 
 def _never_flushes_by_itself(real, stream, *arguments):
@@ -341,6 +366,53 @@ CANARIES = (
         _does_nothing,
         "a map is lost",
         {"found by": "the guest"},
+    ),
+    # Keys
+    _bug(
+        "nothing is encrypted", 1, SectorCipher, "_apply", lambda real, *all_: bytes(all_[-1]), (KILL,), also=CONVERTS
+    ),
+    _bug(
+        "a conversion overwrites a write in flight",
+        1,
+        Volume,
+        "written_sectors",
+        _sees_only_the_map,
+        (SLOW,),
+        request_gap_s=0.02,
+        also=CONVERTS,
+    ),
+    _in_episode(
+        "a conversion's bits do not wait for its data",
+        1,
+        UpwardMerge,
+        "_free_copied",
+        _sets_bits_at_once,
+        CONVERSION,
+        BLACKOUTS,
+    ),
+    _in_episode(
+        "a conversion frees before its bits are durable",
+        1,
+        UpwardMerge,
+        "_free_copied",
+        _frees_at_once,
+        CONVERSION,
+        BLACKOUTS,
+    ),
+    _bug(
+        "a new root shows data that had no bit", 1, Volume, "next_data", _scans_the_root_alone, (KILL,), also=CONVERTS
+    ),
+    _in_episode(
+        "a conversion forgets that a block is lost", 1, Stream, "lose", _nothing, LOSS, {"after the loss": "conversion"}
+    ),
+    _bug(
+        "keys stay under an earlier master key",
+        1,
+        upkeep,
+        "needs_wrapping",
+        _nothing,
+        (KILL,),
+        also={**CONVERTS, "key steps": KEY_STEPS},
     ),
     # Directories
     _in_episode(

@@ -43,6 +43,8 @@ STEPS = {
     "find": 1,
 }
 """The methods of `Managed` that a run takes at random, with their weights."""
+KEY_STEPS = {"encrypt": 3, "rotate_master_key": 1}
+"""Further ones, in runs with encryption."""
 
 
 class Controller:
@@ -150,6 +152,8 @@ class Managed:
         self._controller, self._random, self._ring = controller, controller.random, controller.ring
         self.disk, self.content = disk, Content(disk.disk_id)
         self.group = ""
+        self.is_encrypted = self._ring.config.encrypts
+        """Whether it must have a key."""
         self.snapshots: list[Snapshot] = []
         self._last_snapshot: Snapshot | None = None
         self.guest: Client
@@ -347,6 +351,21 @@ class Managed:
         while self.snapshots:
             await self.delete_snapshot()
         await self._controller.insist(ring.DeleteRingDisk(self.disk.disk_id, self.disk))
+
+    # ----------------------------------------------------------------------------------------------------------- keys
+
+    async def encrypt(self) -> bool:
+        """Give the disk a key, or another one. False if that has failed, as before the upgrade or during a conversion."""
+        try:
+            await self._controller.once(ring.EncryptRingDisk(self.disk.disk_id, new_key=True))
+        except HypervisorError:
+            return False
+        self.is_encrypted = True
+        return True
+
+    async def rotate_master_key(self) -> None:
+        """The keys of all disks are then wrapped anew."""
+        await self._ring.rotate_master_key()
 
     # --------------------------------------------------------------------------------------------------------- copies
 

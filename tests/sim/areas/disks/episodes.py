@@ -27,6 +27,7 @@ from tests.sim.world import Violation
 
 WAIT_S_MAX = 10.0
 """How long a request may take on slow disks, or on a full ring."""
+CRASHES_MAX = 6
 BOOKKEEPING_BYTES = 8 << 10
 """How much of the reserve the maps, checksums and stamps of one disk can take."""
 
@@ -92,7 +93,7 @@ class Episode:
         """
         disk = self._disk
         for host in self._members[:2]:
-            then = self._draw("after the rot", "scrub", "merge", "repair")
+            then = self._draw("after the rot", "scrub", "merge", "repair", "conversion")
             if then == "repair" and not self._has_checksums:
                 await self._take_over()  # the old writer may leave out a copy that has failed, and two cannot vote
             if then == "merge":
@@ -113,6 +114,8 @@ class Episode:
             away.start()
             if then == "merge":
                 await self._delete_snapshots()
+            elif then == "conversion":
+                await disk.encrypt()
             await self._calm.scrub(disk)
             await self._calm.settle()
             await self._read_all()
@@ -144,9 +147,11 @@ class Episode:
         else:
             await self._require_lost(sector, block)
         await trio.sleep(1.0)  # one copy lists the loss before the others have synced their marks
-        then = self._draw("after the loss", "merge", "takeover", "new drive", "power cut")
+        then = self._draw("after the loss", "merge", "takeover", "new drive", "power cut", "conversion")
         if then == "merge":
             await self._delete_snapshots()
+        elif then == "conversion":
+            await self._begin_conversion()
         elif then == "takeover":
             await self._take_over()
         elif then == "new drive":
@@ -219,6 +224,113 @@ class Episode:
         write.end()
         write.acknowledged = now()
         self._disk.content.flushed([write])
+
+    # ----------------------------------------------------------------------------------------------------------- keys
+
+    async def _begin_conversion(self) -> None:
+        await self._controller.insist(ring.EncryptRingDisk(self._disk.disk.disk_id, new_key=True))
+        self._disk.is_encrypted = True
+
+    def _is_converted(self) -> bool:
+        record = self._ring.current(self._disk.group)[0]
+        return record is not None and not record.layout.unconverted_count
+
+    async def interrupt_a_conversion(self) -> None:
+        """Hosts crash at random file operations of a conversion, again and again. It ends, and nothing reads otherwise."""
+        if not self._has_checksums:
+            return
+        disk = self._disk
+        for _ in range(self._random.choice((0, 1, 2))):
+            await disk.guest.scatter(8)
+            await disk.snapshot(is_read=False)
+        await disk.guest.scatter(8)
+        await self._calm.settle()
+        await self._begin_conversion()
+        is_working = self._draw("the guest", "works", "is idle") == "works"
+        for _ in range(CRASHES_MAX):
+            if self._is_converted():
+                break
+            disk.guest.is_paused = not is_working
+            await self._crash_soon()
+            await disk.guest.read_all()
+        await self._calm.settle()
+        await self._read_all()
+        encryption = self._report().encryption
+        if encryption is None or encryption.has_plain_data or encryption.layers_left:
+            raise Violation(f"a converted disk is reported as {encryption}")
+
+    async def _crash_soon(self) -> None:
+        """Crash the holder, another host or all of them, after some file operations. Then bring the guest back."""
+        who = self._draw("crashes", "the holder", "a copy", "all")
+        power_too = self._draw("power", "stays", "fails") == "fails"
+        victims = {"the holder": [self._disk.guest.host], "a copy": self._members[:1]}.get(who)
+        victims = victims or list(self._ring.hosts.values())
+        struck = trio.Event()
+
+        def strike() -> None:
+            self._world.counts["keys: a conversion is interrupted"] += not self._is_converted()
+            for host in victims:
+                host.kill(power_too=power_too)
+            struck.set()
+
+        self._members[0].fuse = self._random.randrange(self._random.choice((10, 60))), strike
+        with trio.move_on_after(WAIT_S_MAX):
+            await struck.wait()
+        self._members[0].fuse = None
+        names = [host.name for host in victims]
+        self._ring.troubled.update(names)
+        for host in victims:
+            host.start()
+        await self._calm.hear_all()
+        self._ring.troubled.subtract(names)
+        if not self._disk.guest.is_running:
+            await self._take_over()
+
+    async def convert_on_a_full_ring(self) -> None:
+        """A conversion meets a full ring. The disk stays readable, its snapshot can be deleted, and it ends with room."""
+        if not self._has_checksums:
+            return
+        disk = self._disk
+        await disk.guest.write(self._sectors)
+        await disk.snapshot(is_read=False)
+        await disk.guest.write(self._sectors[4:])
+        await self._calm.settle()
+        with ExitStack() as stack:
+            for host in self._members:
+                stack.enter_context(host.drive.filled(RESERVE_BYTES + self._random.choice((0, 2048))))
+            await self._begin_conversion()
+            await trio.sleep(3.0)
+            with within(3 * WAIT_S_MAX, "a full ring serves no reads during a conversion"):
+                await self._read_all()
+            with within(3 * WAIT_S_MAX, "a full ring deletes no snapshot during a conversion"):
+                await self._delete_snapshots()
+            await trio.sleep(3.0)
+        await self._calm.settle()
+        await self._read_all()
+
+    async def lack_the_master_key(self) -> None:
+        """A host without the master key fills a new drive, but serves no guest until it gets the key."""
+        if not self._has_checksums:
+            return
+        disk = self._disk
+        await self._begin_conversion()
+        await self._calm.settle()
+        holders = {each.guest.host for each in self._controller.disks}
+        host = next(each for each in self._members if each not in holders)
+        host.master_keys = {}
+        self._lose(host)
+        host.start()
+        await self._calm.wait_until_safe()
+        await self._calm.scrub(disk)
+        await disk.stop()
+        tool = await disk.tool_on(host)
+        if tool.sector_count:
+            raise Violation("a host without the master key has opened an encrypted disk")
+        host.master_keys = dict(self._ring.master_keys)
+        with within(WAIT_S_MAX, "a host that has got the master key does not use it"):
+            await tool.read_all()
+        tool.stop()
+        await disk.start()
 
     # ---------------------------------------------------------------------------------------------------------- space
 
@@ -417,6 +529,9 @@ EPISODES: dict[str, Callable[[Episode], Awaitable[None]]] = {
     "copies rot in turn": Episode.rot_in_turn,
     "a block is lost": Episode.lose_a_block,
     "a map is lost": Episode.lose_a_map,
+    "a conversion is interrupted": Episode.interrupt_a_conversion,
+    "a conversion meets a full ring": Episode.convert_on_a_full_ring,
+    "a host lacks the master key": Episode.lack_the_master_key,
     "the ring fills up": Episode.fill_the_ring,
     "hard disks": Episode.use_hard_disks,
     "one copy is slow": Episode.slow_one_copy,

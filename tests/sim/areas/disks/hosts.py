@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from random import Random
 from typing import Any, cast
 
 import trio
@@ -27,7 +28,7 @@ from scheduler.libvirt.ring_disks.node import Machine, Node
 from scheduler.libvirt.ring_disks.quorum import newest
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.upkeep import Upkeep
-from tests.sim.areas.disks.audit import Audit, check_stamps
+from tests.sim.areas.disks.audit import Audit, check_encrypted, check_stamps
 from tests.sim.areas.disks.damage import Damage
 from tests.sim.areas.disks.folder import SimFiles, SimFolder
 from tests.sim.areas.disks.network import OUTSIDE, End, Wires
@@ -76,8 +77,24 @@ class Ring:
         """Finish the upgrade at that time. The hosts learn of it one after the other."""
         await trio.sleep_until(at_s)
         self.world.note("checksums are switched on")
-        self.config = replace(self.config, checksums=True)
-        random = self.world.stream("upgrade")
+        self.config = replace(self.config, checksums=True, master_id=FIRST_MASTER)
+        await self._tell_hosts(self.world.stream("upgrade"))
+
+    async def rotate_master_key(self) -> None:
+        """Give all hosts a new master key. Then they learn one after the other that it is in force."""
+        if not self.config.master_id:
+            return
+        master_id = f"master {len(self.master_keys) + 1}"
+        random = self.world.stream(master_id)
+        self.world.note(f"{master_id} is in force")
+        self.world.counts["keys: a master key is rotated"] += 1
+        self.master_keys[master_id] = random.randbytes(32)
+        for host in self.hosts.values():
+            host.master_keys[master_id] = self.master_keys[master_id]
+        self.config = replace(self.config, master_id=master_id)
+        await self._tell_hosts(random)
+
+    async def _tell_hosts(self, random: Random) -> None:
         for host in random.sample(list(self.hosts.values()), len(self.hosts)):
             await trio.sleep(random.choice((0.0, 0.1, 1.0)))
             host.service.reconfigure()
@@ -119,7 +136,12 @@ class Ring:
                         if group in host.drive.copies:
                             by_group[group].append((copy, host.drive.copies[group]))
             for group, copies in by_group.items():
-                check_stamps(copies, self.audit.newest.get(group), self.damage)
+                newest_status = self.audit.newest.get(group)
+                check_stamps(copies, newest_status, self.damage)
+                for copy, folder in copies:
+                    # The numbers of layers in a record that has lost an election may be used again.
+                    if newest_status is not None and copy.status.record == newest_status.record:
+                        check_encrypted(copy.status, folder)
 
     async def connect(self, source: str, target: str) -> tuple[End, End, Service]:
         """Both ends, and the service at the second. Raises OSError."""

@@ -26,6 +26,12 @@ def sector_data(value: int, sector: int) -> bytes:
     return _LABEL.pack(value, sector if value else 0) * (SECTOR_BYTES // _LABEL.size)
 
 
+def is_plain(stored: bytes, sector: int) -> bool:
+    """Whether a stored sector is what a guest has written there."""
+    value = _LABEL.unpack_from(stored)[0]
+    return value != 0 and stored == sector_data(value, sector)
+
+
 @dataclass(eq=False)
 class Write:
     """One attempt. A retry is another, with the same value."""

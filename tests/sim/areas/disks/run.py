@@ -27,10 +27,10 @@ from scheduler.libvirt.ring_disks import (
 )
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from tests.sim.areas.disks.calm import Calm, until, within
-from tests.sim.areas.disks.controller import STEPS, Controller, Managed
+from tests.sim.areas.disks.controller import KEY_STEPS, STEPS, Controller, Managed
 from tests.sim.areas.disks.episodes import EPISODES, Episode
 from tests.sim.areas.disks.faults import KINDS, Faults
-from tests.sim.areas.disks.hosts import GEOMETRY, Ring
+from tests.sim.areas.disks.hosts import FIRST_MASTER, GEOMETRY, Ring
 from tests.sim.world import Violation, World, current
 
 
@@ -46,7 +46,10 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
     gap_s = world.choice("fault gap", random.choice((1.0, 2.5, 6.0)))
     checksums = world.choice("checksums", random.choices(("always", "upgrade", "never"), (7, 2, 1))[0])
     grain_bytes = world.choice("grain", random.choice((512, 1024)))
-    world.note(f"seed {world.seed}: hosts {names}, checksums {checksums}, grain {grain_bytes}")
+    encryption = world.choice("encryption", world.stream("keys").choice(("never", "new disks", *["on request"] * 3)))
+    if encryption != "never":
+        steps = {**steps, **world.choice("key steps", KEY_STEPS)}
+    world.note(f"seed {world.seed}: hosts {names}, checksums {checksums}, grain {grain_bytes}, encryption {encryption}")
     world.note(f"{list(steps)}, {drawn} every {gap_s} s")
     flush_bytes = world.choice("flush bytes", random.choice((8 << 10, 64 << 10, stream.FLUSH_BYTES)))
     episode = world.choice("episode", random.choice(list(EPISODES)))
@@ -57,6 +60,8 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
                 repair_bytes_per_s=random.choice((0, 0, 16 << 10)),
                 scrub_every_s=random.choice((0.0, 0.0, 20.0)),
                 checksums=checksums == "always",
+                master_id=FIRST_MASTER if checksums == "always" else "",
+                encrypts=checksums == "always" and encryption == "new disks",
             )
             hosts = Ring(world, nursery, names, settings, replace(GEOMETRY, grain_bytes=grain_bytes))
             nursery.start_soon(hosts.watch_stamps)
