@@ -78,7 +78,7 @@ class Export:
     async def _group(self) -> Group:
         """Return the disk's set from fresh listings. Raises Gone, and NextSr if too few of its copies answer."""
         for silent_too in (False, True):
-            catalog = await self._node.refresh(silent_too=silent_too)
+            catalog = await self._node.refresh(silent_too=silent_too, hurries=not silent_too)
             group = catalog.groups.get(self.opening.group)
             if group is not None and group.has_quorum:
                 return group

@@ -78,7 +78,7 @@ async def find_disk(node: Node, call: ring.FindRingDisk) -> Disk | None:
 async def check_disks(node: Node, call: ring.CheckRingDisks) -> tuple[DiskAccess, ...]:
     """Tell for each disk and server of the call whether that guest can use the disk on this host, or why not."""
     if call.fresh:
-        await node.refresh()
+        await node.refresh(hurries=True)
     return tuple(_access(node, *each) for each in call.disks)
 
 

@@ -261,12 +261,15 @@ class Node:
             self._is_catalog_current = True
         return self._catalog
 
-    async def refresh(self, *, silent_too: bool = False) -> Catalog:
-        """Read the peers' listings now, and return the catalog. Silent peers are asked only with `silent_too`."""
+    async def refresh(self, *, silent_too: bool = False, hurries: bool = False) -> Catalog:
+        """Read the peers' listings now, and return the catalog. Silent peers are asked only with `silent_too`.
+
+        `hurries` is for guests that wait: see `Peer.refresh_in_a_hurry`.
+        """
         async with trio.open_nursery() as nursery:
             for peer in self.peers.values():
                 if silent_too or not peer.is_silent:
-                    nursery.start_soon(peer.refresh)
+                    nursery.start_soon(peer.refresh_in_a_hurry if hurries else peer.refresh)
         return self.catalog
 
     async def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:

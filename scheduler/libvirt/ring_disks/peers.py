@@ -13,6 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary
@@ -39,6 +40,8 @@ _WAIT_S: Final = 120.0
 _AGAIN_S: Final = 0.2
 """Between two listings of a host, so that a burst of changes costs few."""
 _RETRY_S: Final = 1.0
+FIRST_ANSWER_S: Final = 0.5
+"""How long guests wait for a peer that a new service has not heard yet."""
 
 log = structlog.get_logger("scheduler.disks")
 
@@ -73,6 +76,7 @@ class Peer:
         """Each with the run of the service that it leads to."""
         self.scope = trio.CancelScope()
         self._waiting = trio.CancelScope()
+        self._first_answer_by_s = trio.current_time() + FIRST_ANSWER_S
 
     async def connect(self) -> Pipe:
         """Connect to the peer's copies. Raises OSError."""
@@ -137,6 +141,15 @@ class Peer:
             self._note_silence()
         else:
             self._note_listing(found)
+
+    async def refresh_in_a_hurry(self) -> None:
+        """Update `listing`, but give up early on a peer that has none.
+
+        A new service does not know which hosts are dead, and would need SILENCE_S to find out.
+        """
+        deadline_s = self._first_answer_by_s if self.listing is None else math.inf
+        with trio.move_on_at(deadline_s):
+            await self.refresh()
 
     def _note_silence(self) -> None:
         """Forget the listing of a peer that has not answered, and end the call that waits for its changes."""

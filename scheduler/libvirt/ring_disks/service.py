@@ -1,6 +1,6 @@
 """The disk service's process: its three sockets, its stored configuration, and its start and end.
 
-Problem: it can be killed at any moment. Its guests then pause, and go on when it is back. But a planned stop should cost
+Problem: it can be killed at any moment. Its guests then wait, and go on when it is back. But a planned stop should cost
 no full backup, no comparison of copies, and no restart of its servers elsewhere.
 
 Idea: it starts from its stored configuration, without the agent. The writers run in a shielded nursery, so that they
@@ -54,6 +54,8 @@ STOP_S_MAX: Final = 2.0
 """The timeout for each step of an orderly end: the writers, the announcement, the copies' connections, the stamps."""
 PEERS_STOP_S: Final = 1.0
 """How long the copies stay for other hosts' writers. Hosts that stop together need them to release their locks."""
+LOAD_S_MAX: Final = 1.5
+"""How long guests wait at a start for this host's copies to be read. After that they begin with the other hosts' copies."""
 SWITCH_S: Final = 0.0005
 """How long one thread keeps the interpreter from another. A copy's thread needs it after each system call."""
 
@@ -228,7 +230,8 @@ class Service:
                 nursery.start_soon(self.node.release, opened)
         await self._announce_stop()
         self.node.nursery.cancel_scope.cancel()
-        await self.node.machine.blocking(partial(self.sockets.await_writers, PEERS_STOP_S))
+        if not self._settings.is_replaced():
+            await self.node.machine.blocking(partial(self.sockets.await_writers, PEERS_STOP_S))
         with trio.move_on_after(2 * STOP_S_MAX):
             await self.node.machine.blocking(partial(self.sockets.close, STOP_S_MAX))
             for store in list(self.node.stores.values()):
@@ -271,8 +274,11 @@ async def _listen_for_qemu(settings: DiskServiceSettings) -> trio.SocketListener
 
     Where the host's folder has QEMU's group, only that may connect. An export's name is a secret in any case.
     """
-    settings.nbd_socket.parent.mkdir(parents=True, exist_ok=True)
-    listener = await listen_at(settings.nbd_socket)
+    if settings.nbd_listener is None:
+        settings.nbd_socket.parent.mkdir(parents=True, exist_ok=True)
+        listener = await listen_at(settings.nbd_socket)
+    else:
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(settings.nbd_listener))
     about = settings.folder.stat()
     has_group = about.st_mode & stat.S_ISGID
     if has_group:
@@ -298,7 +304,8 @@ async def serve(
                 service = Service(settings, access, core)
                 core.start_soon(trio.serve_listeners, service.answer_peer, for_peers)
                 if stored is not None:
-                    await handlers.configure(service.node, stored)
+                    with trio.move_on_after(LOAD_S_MAX):
+                        await handlers.configure(service.node, stored)
                 await _run(service, for_agent, for_qemu, task_status)
             finally:
                 core.cancel_scope.cancel()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,3 +26,7 @@ class DiskServiceSettings:
     node_list_file: Path | None = None
     """Where the list of nodes is, or will be. Only its existence matters: see export_names.py."""
     load_master_keys: LoadMasterKeys = no_master_keys
+    nbd_listener: socket.socket | None = None
+    """Listens at `nbd_socket` already, and outlives the service. Without it the service makes its own."""
+    is_replaced: Callable[[], bool] = lambda: False
+    """Asked at the service's end: whether the next one starts at once, so that guests wait for this one to go."""
