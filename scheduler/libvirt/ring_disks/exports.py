@@ -65,6 +65,11 @@ class Export:
         self._may_write = False
         self.has_written = False
 
+    @property
+    def is_leaving(self) -> bool:
+        """Whether another process of this host has the disk, or is about to get it."""
+        return self.opening.group in self._node.moving or self.opening.group in self._node.lent
+
     def close(self) -> None:
         """Stop using the disk's writer, so that it can end once it is idle."""
         opened = self._opened

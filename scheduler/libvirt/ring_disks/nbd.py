@@ -10,6 +10,7 @@ Invariants:
 - A request that had to wait is submitted only if its client is still there. So it can't overtake a successor's writes.
 - Writes that wait for room keep their order, and later writes queue behind them. Trims and zeroing do not.
 - A request that `fail_requests` has answered gets no second reply.
+- A client leaves for another process only when all that was received of it is answered.
 
 It offers the fixed newstyle handshake, flush, FUA, trim, zeroing, and `base:allocation` with structured replies.
 Source: the NBD project's proto.md.
@@ -21,6 +22,7 @@ import errno
 import struct
 from collections import deque
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -28,6 +30,7 @@ import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.drivers.nbd import ALLOCATION
+from scheduler.libvirt.ring_disks.calls import Opening
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.link import Signal
@@ -91,6 +94,17 @@ _ERROR: Final = (1 << 15) + 1
 _HOLE_OF_ZEROS: Final = 3
 
 
+@dataclass(frozen=True)
+class ClientState:
+    """All that another process needs to go on with a client between two requests."""
+
+    opening: Opening
+    size_bytes: int
+    has_written: bool
+    is_structured: bool
+    failing_for_s: float
+
+
 class Connection:
     """Serves one NBD client. `find` opens an export by its name, and raises HypervisorError."""
 
@@ -109,6 +123,27 @@ class Connection:
         """The volume, flags, cookie, offset and data of the writes that wait for room."""
         self._waiting_bytes = 0
         self._put_aside = Signal()
+        self._between_requests = trio.CancelScope()
+
+    def state(self) -> ClientState:
+        """Return what `resume` needs, after `run` has returned True."""
+        export = self.export
+        assert export is not None
+        failing_for_s = max(0.0, self._failing_until_s - trio.current_time())
+        return ClientState(export.opening, export.size_bytes, export.has_written, self._is_structured, failing_for_s)
+
+    def resume(self, export: Export, state: ClientState) -> None:
+        """Take over a client from another process, so that `run` has no handshake."""
+        self.export = export
+        export.size_bytes = state.size_bytes
+        export.has_written = state.has_written
+        self._is_structured = state.is_structured
+        if state.failing_for_s:
+            self.fail_requests(state.failing_for_s)
+
+    def wake(self) -> None:
+        """Have `run` notice that its export's `is_leaving` has changed."""
+        self._between_requests.cancel()
 
     def fail_requests(self, for_s: float) -> None:
         """Fail all requests in flight with EIO, and the new ones for `for_s` too. See `FailRequests`.
@@ -124,23 +159,30 @@ class Connection:
         self._failing_until_s = trio.current_time() + for_s
         self._waiting.cancel()
 
-    async def run(self) -> None:
-        """Negotiate an export, and serve its requests until the client leaves. Raises nothing."""
+    async def run(self) -> bool:
+        """Negotiate an export, and serve its requests until the client disconnects. Raises nothing.
+
+        Return True if it has stopped between two requests instead, because the export `is_leaving`. The pipe then stays
+        open, and `run` may be called again.
+        """
+        has_left = False
         try:
-            export = await self._negotiate()
+            export = self.export or await self._negotiate()
             if export is not None:
                 with first_error():
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._write_when_room, export)
-                        await self._transmit(export)
+                        has_left = await self._transmit(export)
                         nursery.cancel_scope.cancel()
             await self._pipe.sent()
         except (OSError, HypervisorError, struct.error):
-            pass
+            has_left = False
         finally:
-            self._pipe.close()
+            if not has_left:
+                self._pipe.close()
             if self.export is not None:
                 self.export.close()
+        return has_left
 
     async def _negotiate(self) -> Export | None:
         """Answer the client's options, and return the export that it chooses. None if it gives up or breaks the protocol."""
@@ -186,12 +228,29 @@ class Connection:
             else:
                 reply(_UNSUPPORTED)
 
-    async def _transmit(self, export: Export) -> None:
-        """Receive requests and submit them, without waiting for their results, until the client disconnects."""
+    async def _receive(self, export: Export, rest: Buffer, needed: int) -> Buffer | None:
+        """Return `rest` with what arrives next. If the export is leaving, return None once all requests are answered."""
+        pipe = self._pipe
+        if rest:
+            return await (pipe.receive_exactly(needed, rest) if export.is_leaving else pipe.receive(rest, needed))
+        while True:
+            with trio.CancelScope() as self._between_requests:
+                if not export.is_leaving:
+                    return await pipe.receive(b"", 1)  # any bytes end it, so a cancellation loses none
+                await self._until(lambda: not self._open_cookies)
+                await pipe.sent()
+                pipe.require_open()
+                return None
+
+    async def _transmit(self, export: Export) -> bool:
+        """Receive requests and submit them, without waiting for their results. Return as `run` does."""
         rest: Buffer = b""
         needed = _REQUEST.size
         while True:
-            buffer = memoryview(await self._pipe.receive(rest, needed))
+            received = await self._receive(export, rest, needed)
+            if received is None:
+                return True
+            buffer = memoryview(received)
             at = 0
             needed = _REQUEST.size
             while len(buffer) - at >= _REQUEST.size:
@@ -207,7 +266,7 @@ class Connection:
                 at = end
                 if kind == _DISCONNECT:
                     await self._until(lambda: len(self._open_cookies) <= len(self._without_room))
-                    return
+                    return False
                 if self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
                     with trio.CancelScope() as self._waiting:
                         await self._until(lambda: not self._reading_bytes or self._is_failing())

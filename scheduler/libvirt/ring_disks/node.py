@@ -115,6 +115,10 @@ class Node:
         self.peers: dict[str, Peer] = {}
         self.witness = Witness()
         self.opened: dict[str, OpenSet] = {}
+        self.moving: set[str] = set()
+        """The sets that are on their way to another process of this host. Clients, steps and connections wait."""
+        self.lent: set[str] = set()
+        """The sets whose writer only another process of this host may run."""
         self.changed = Signal()
         """Notified when the listing or the catalog has changed."""
         self.pace = Pace(lambda: self.guest_requests)

@@ -185,6 +185,10 @@ class Writer:
             except LinkFailed:
                 await trio.sleep(TICK_S)
 
+    def reconnect(self) -> None:
+        """End the epoch in order, so that the copies are equal, and connect to them anew."""
+        self._end_epoch()
+
     def follow_settings(self) -> None:
         """Hold an election that switches checksums on, if they are wanted by now."""
         if self.is_serving and self._lacks_checksums(self.record):
