@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Protocol, TypeAlias
 
 import trio
@@ -24,6 +24,9 @@ from scheduler.libvirt.ring_disks.spans import Buffer
 
 Waiter: TypeAlias = int | Callable[[int, Buffer], None] | None
 """What a reply does: it acknowledges the stream up to a position, or calls a function with its outcome and body."""
+Take: TypeAlias = Callable[[memoryview], tuple[int, int]]
+"""Handles the whole messages in a buffer, which never changes. Returns the bytes that it has used, and how many it needs
+from there on; 0 to stop."""
 
 
 class Pipe(Protocol):
@@ -33,12 +36,15 @@ class Pipe(Protocol):
         """Queue data for sending. It must not change afterwards. On a broken pipe it is dropped."""
         ...
 
-    async def receive(self, start: Buffer, size_bytes: int) -> Buffer:
-        """Return `start` followed by what arrives next: at least `size_bytes` in all. Raises OSError at the end."""
+    async def feed(self, take: Take, start: Buffer = b"") -> memoryview:
+        """Pass `start` and all that arrives to `take`, until that needs no more. Return what it has left.
+
+        Raises OSError at the end, and what `take` raises.
+        """
         ...
 
     def close(self) -> None:
-        """Close the connection. What has not been sent is dropped, and `receive` raises."""
+        """Close the connection. What has not been sent is dropped, and `feed` raises."""
         ...
 
 
@@ -127,6 +133,11 @@ class Link:
         if body:
             self._pipe.send(body)
 
+    def send_all(self, requests: Buffer, waiters: Iterable[Waiter]) -> None:
+        """Send several packed requests with their bodies, and queue one waiter for each. The link must not have failed."""
+        self.waiting.extend(waiters)
+        self._pipe.send(requests)
+
     def ask(
         self, kind: int, file: int = 0, offset: int = 0, length: int = 0, tag: int = 0, body: Buffer = b""
     ) -> Answer:
@@ -153,29 +164,33 @@ class Link:
 
     async def run(self) -> None:
         """Pass replies on, until the link fails or this is cancelled."""
-        rest: Buffer = b""
-        needed = REPLY.size
         try:
-            while not self.failure:
-                received = await self._pipe.receive(rest, needed)
-                rest, needed = self._dispatch(memoryview(received))
-                self.batch_count += 1
-                self._on_replies(self)
+            await self._pipe.feed(self._take)
         except OSError as error:
             self.fail(str(error.strerror or error))
         finally:
             self.fail("the connection was closed")
 
-    def _dispatch(self, buffer: memoryview) -> tuple[Buffer, int]:
-        """Pass each whole reply in a buffer to its waiter. Return the rest, and the bytes that the next reply needs."""
+    def _take(self, buffer: memoryview) -> tuple[int, int]:
+        """Pass each whole reply in a buffer to its waiter, and then call `on_replies`. It is a `Take`."""
+        if not buffer:
+            return 0, REPLY.size
+        used_bytes, needed_bytes = self._dispatch(buffer)
+        self.batch_count += 1
+        self._on_replies(self)
+        return used_bytes, needed_bytes
+
+    def _dispatch(self, buffer: memoryview) -> tuple[int, int]:
+        """Pass each whole reply in a buffer to its waiter. Return the bytes used, and those that the next reply needs."""
         at = 0
         size = len(buffer)
-        while size - at >= REPLY.size and not self.failure:
+        head_bytes = REPLY.size
+        while size - at >= head_bytes and not self.failure:
             outcome, length = REPLY.unpack_from(buffer, at)
-            body_at = at + REPLY.size
+            body_at = at + head_bytes
             end = body_at + length
             if end > size:
-                return buffer[at:], end - at
+                return at, end - at
             if outcome >= REFUSED:
                 self.is_refused = outcome == REFUSED
                 reason = bytes(buffer[body_at:end]).decode(errors="replace")
@@ -189,4 +204,4 @@ class Link:
                     if length:
                         self.damaged.append(DAMAGE.unpack_from(buffer, body_at))
             at = end
-        return bytes(buffer[at:]), REPLY.size
+        return at, 0 if self.failure else head_bytes

@@ -228,62 +228,101 @@ class Connection:
             else:
                 reply(_UNSUPPORTED)
 
-    async def _receive(self, export: Export, rest: Buffer, needed: int) -> Buffer | None:
-        """Return `rest` with what arrives next. If the export is leaving, return None once all requests are answered."""
+    async def _serve_until_wait(self, export: Export, rest: Buffer) -> memoryview | None:
+        """Serve `rest` and what arrives, until a request has to wait. Return a buffer that begins with all of that one.
+
+        If the export is leaving, it reads to the end of a request, and returns None once all are answered.
+        """
         pipe = self._pipe
-        if rest:
-            return await (pipe.receive_exactly(needed, rest) if export.is_leaving else pipe.receive(rest, needed))
         while True:
-            with trio.CancelScope() as self._between_requests:
-                if not export.is_leaving:
-                    return await pipe.receive(b"", 1)  # any bytes end it, so a cancellation loses none
-                await self._until(lambda: not self._open_cookies)
-                await pipe.sent()
-                pipe.require_open()
-                return None
+            if not export.is_leaving:
+                with trio.CancelScope() as self._between_requests:
+                    return await pipe.feed(partial(self._take, export), rest)
+                rest = pipe.unfed
+            elif rest:
+                buffer = memoryview(rest)
+                used_bytes, needed_bytes = self._take(export, buffer)
+                rest = buffer[used_bytes:]
+                if not needed_bytes:
+                    return rest
+                if rest:
+                    rest = await pipe.receive_exactly(needed_bytes, rest)
+            else:
+                with trio.CancelScope() as self._between_requests:
+                    await self._until(lambda: not self._open_cookies)
+                    await pipe.sent()
+                    pipe.require_open()
+                    return None
 
     async def _transmit(self, export: Export) -> bool:
         """Receive requests and submit them, without waiting for their results. Return as `run` does."""
         rest: Buffer = b""
-        needed = _REQUEST.size
         while True:
-            received = await self._receive(export, rest, needed)
-            if received is None:
+            buffer = await self._serve_until_wait(export, rest)
+            if buffer is None:
                 return True
-            buffer = memoryview(received)
-            at = 0
-            needed = _REQUEST.size
-            while len(buffer) - at >= _REQUEST.size:
-                magic, flags, kind, cookie, offset, length = _REQUEST.unpack_from(buffer, at)
-                if magic != _REQUEST_MAGIC or (kind == _WRITE and length > PAYLOAD_BYTES_MAX):
-                    raise Refused("the client does not speak NBD")
-                data_at = at + _REQUEST.size
-                end = data_at + length if kind == _WRITE else data_at
-                if end > len(buffer):
-                    needed = end - at
-                    break
-                data = buffer[data_at:end]
-                at = end
-                if kind == _DISCONNECT:
-                    await self._until(lambda: len(self._open_cookies) <= len(self._without_room))
-                    return False
-                if self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
-                    with trio.CancelScope() as self._waiting:
-                        await self._until(lambda: not self._reading_bytes or self._is_failing())
-                    await self._pipe.sent()
-                if not _is_valid(kind, offset, length, export.size_bytes):
-                    self._fail(cookie, errno.EINVAL)
-                elif self._failing_until_s and self._is_failing():
+            _, flags, kind, cookie, offset, length = _REQUEST.unpack_from(buffer)
+            end = _REQUEST.size + length if kind == _WRITE else _REQUEST.size
+            data = buffer[_REQUEST.size : end]
+            rest = buffer[end:]
+            if kind == _DISCONNECT:
+                await self._until(lambda: len(self._open_cookies) <= len(self._without_room))
+                return False
+            if self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
+                with trio.CancelScope() as self._waiting:
+                    await self._until(lambda: not self._reading_bytes or self._is_failing())
+                await self._pipe.sent()
+            if not self._serve_now(export, flags, kind, cookie, offset, length, data):
+                with trio.CancelScope() as self._waiting:
+                    await self._submit_later(export, flags, kind, cookie, offset, length, data)
+                if self._waiting.cancelled_caught:
                     self._fail(cookie, errno.EIO)
-                elif kind != _BLOCK_STATUS and (volume := export.ready(writes=kind != _READ)) is not None:
-                    self._submit(export, volume, flags, kind, cookie, offset, length, data)
-                else:
-                    with trio.CancelScope() as self._waiting:
-                        await self._submit_later(export, flags, kind, cookie, offset, length, data)
-                    if self._waiting.cancelled_caught:
-                        self._fail(cookie, errno.EIO)
-                    self._pipe.require_open()  # the client may have died meanwhile, with more requests in the buffer
-            rest = buffer[at:]
+                self._pipe.require_open()  # the client may have died meanwhile, with more requests in the buffer
+
+    def _take(self, export: Export, buffer: memoryview) -> tuple[int, int]:
+        """Serve the whole requests in a buffer as one batch, and stop before one that has to wait. It is a `Take`."""
+        if self._volume is None:
+            return self._serve_all(export, buffer)
+        stream = self._volume.stream
+        stream.begin_batch()
+        try:
+            return self._serve_all(export, buffer)
+        finally:
+            stream.end_batch()
+
+    def _serve_all(self, export: Export, buffer: memoryview) -> tuple[int, int]:
+        """Do the work of `_take`. Raises Refused."""
+        at = 0
+        size = len(buffer)
+        head_bytes = _REQUEST.size
+        while size - at >= head_bytes:
+            magic, flags, kind, cookie, offset, length = _REQUEST.unpack_from(buffer, at)
+            if magic != _REQUEST_MAGIC or (kind == _WRITE and length > PAYLOAD_BYTES_MAX):
+                raise Refused("the client does not speak NBD")
+            data_at = at + head_bytes
+            end = data_at + length if kind == _WRITE else data_at
+            if end > size:
+                return at, end - at
+            if kind == _DISCONNECT or self._reading_bytes + self._pipe.unsent_bytes > _READING_BYTES_MAX:
+                return at, 0
+            if not self._serve_now(export, flags, kind, cookie, offset, length, buffer[data_at:end]):
+                return at, 0
+            at = end
+        return at, head_bytes
+
+    def _serve_now(
+        self, export: Export, flags: int, kind: int, cookie: int, offset: int, length: int, data: Buffer
+    ) -> bool:
+        """Submit a request or fail it. Return False if it has to wait for `_submit_later`."""
+        if not _is_valid(kind, offset, length, export.size_bytes):
+            self._fail(cookie, errno.EINVAL)
+        elif self._failing_until_s and self._is_failing():
+            self._fail(cookie, errno.EIO)
+        elif kind != _BLOCK_STATUS and (volume := export.ready(writes=kind != _READ)) is not None:
+            self._submit(export, volume, flags, kind, cookie, offset, length, data)
+        else:
+            return False
+        return True
 
     def _is_failing(self) -> bool:
         """Tell whether new requests must still fail, after `fail_requests`."""
@@ -333,7 +372,7 @@ class Connection:
                 export.chain, offset, length, partial(self._on_read, self._open_cookies, cookie, offset, length)
             )
         elif kind == _FLUSH:
-            volume.stream.flush(partial(self._on_done, self._open_cookies, cookie))
+            volume.stream.flush_changes(partial(self._on_done, self._open_cookies, cookie))
         elif kind == _WRITE and (volume.stream.is_full or self._without_room):
             self._put_write_aside(export, volume, flags, cookie, offset, data)
         else:

@@ -25,15 +25,15 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import Progress, Refused
+from scheduler.libvirt.ring_disks.answering import answer_requests
 from scheduler.libvirt.ring_disks.pipes import SocketPipe
-from scheduler.libvirt.ring_disks.session import Session, parse
+from scheduler.libvirt.ring_disks.session import Session
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.wire import BROKEN, CONNECT_S, Access, Agent, Call, Frames, split_address
 
 A = TypeVar("A")
 
 _FOR_A_COPY: Final = b"D"
-_BUFFER_BYTES: Final = 128 << 10
 _SOCKET_BYTES: Final = 4 << 20
 _KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
 
@@ -149,7 +149,7 @@ class Sockets:
         """Answer one writer's requests until its connection ends, and then clean up. It runs in its own thread."""
         session = Session(self._find, connection.sendall)
         try:
-            _answer_requests(connection, session)
+            answer_requests(connection, session)
         except OSError:
             pass
         except Exception:
@@ -177,25 +177,6 @@ class Sockets:
                     socket.socket.shutdown(connection, socket.SHUT_RDWR)  # below TLS, whose state is the thread's
         for thread in threads:
             thread.join(wait_s / len(threads))
-
-
-def _answer_requests(connection: socket.socket, session: Session) -> None:
-    """Receive requests and pass them to the session in batches, until the writer or the session ends. Blocks."""
-    view = memoryview(bytearray(_BUFFER_BYTES))
-    count = 0
-    needed = 1
-    while received := connection.recv_into(view[count:]):
-        count += received
-        if count < needed:
-            continue
-        requests, used, needed = parse(view[:count])
-        if not session.handle(requests):
-            return
-        rest = view[used:count]
-        count -= used
-        if needed > len(view):
-            view = memoryview(bytearray(needed))
-        view[:count] = rest
 
 
 async def _shake_hands(connection: ssl.SSLSocket) -> None:

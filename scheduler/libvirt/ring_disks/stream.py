@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from operator import attrgetter
 from random import Random
 from typing import Final, TypeAlias, TypeVar
 
@@ -39,7 +40,10 @@ LOG_BYTES_MAX: Final = 64 << 20
 """Also how far a learner may lag."""
 _ENTRY_BYTES: Final = 1 << 10
 """What a change counts for beside its data."""
+_BATCHED_BYTES_MAX: Final = 32 << 10
+"""Copying a larger change into a batch costs more than it saves."""
 _DAMAGED_MAX: Final = 64
+_ACKNOWLEDGED: Final = attrgetter("acknowledged")
 _FLUSH: Final = REQUEST.pack(FLUSH, 0, 0, 0, 0)
 
 
@@ -118,6 +122,10 @@ class Stream:
         self._window = speed.CELLS_AT_FIRST
         """After so many cells, the stream flushes by itself."""
         self._timed: _TimedFlush | None = None
+        self._is_batching = False
+        self._batch: list[Buffer] = []
+        """The heads and bodies of the changes that wait for `end_batch`."""
+        self._batch_positions: list[int | None] = []
 
     # ------------------------------------------------------------------------------------------------------- requests
 
@@ -155,6 +163,24 @@ class Stream:
         finally:
             self._hold_count -= 1
             self.changed.notify()
+
+    def begin_batch(self) -> None:
+        """Collect small changes, so that each link gets them as one buffer. No task may run before `end_batch`."""
+        self._is_batching = True
+
+    def end_batch(self) -> None:
+        """Send the changes that were collected, and collect no more."""
+        self._is_batching = False
+        if self._batch:
+            self._send_batch()
+
+    def _send_batch(self) -> None:
+        """Send the changes that were collected. Any other request must do that first, to keep the order."""
+        requests = b"".join(self._batch)
+        for link in self._targets:
+            link.send_all(requests, self._batch_positions)
+        self._batch.clear()
+        self._batch_positions.clear()
 
     def write(self, file: int, offset: int, length: int, data: Buffer | None, done: Done = ignore) -> None:
         """Send a write to all copies. Data of None stands for zeros.
@@ -194,8 +220,14 @@ class Stream:
         A copy's reply acknowledges the stream up to `position`. That is None for a change that is sent again.
         """
         head = REQUEST.pack(kind, file, offset, length, self._random.getrandbits(64))
-        for link in self._targets:
-            link.send(head, data, position)
+        if self._is_batching and len(data) <= _BATCHED_BYTES_MAX:
+            self._batch += head, data
+            self._batch_positions.append(position)
+        else:
+            if self._batch:
+                self._send_batch()
+            for link in self._targets:
+                link.send(head, data, position)
         for watched, spans in self._watchers:
             if watched == file and self._targets:
                 spans.add(offset, offset + length)
@@ -224,8 +256,17 @@ class Stream:
             self._send_flush(position)
         self._count_request()
 
+    def flush_changes(self, done: Done) -> None:
+        """Like `flush`, but share a flush that is in flight if no change has followed that."""
+        if self._pending and self.position == self._flush_sent:
+            self._pending.append((self.position, done))
+        else:
+            self.flush(done)
+
     def _send_flush(self, position: int) -> None:
         """Send a flush to the current copies, and to the learners that have answered their last one. Begin to time it."""
+        if self._batch:
+            self._send_batch()
         for link in self._current:
             link.send(_FLUSH, b"", position)
         # Learners sync too, or their unsynced data would stall the next election. A slow one must not collect a queue.
@@ -249,6 +290,8 @@ class Stream:
 
         `kind` may also be EXTENTS, with the greatest number of extents as the `tag`.
         """
+        if self._batch:
+            self._send_batch()
         self.read_count += 1
         self._read(REQUEST.pack(kind, file, offset, length, tag), got, 0)
         self._count_request()
@@ -404,14 +447,15 @@ class Stream:
                 self.note_damage(*damage)
         if self._timed is not None and link.acknowledged >= self._timed.position and link in self._current:
             self._note_flush_time(self._timed, link)
-        if self._pending and self._current:
-            applied = min([each.acknowledged for each in self._current])
-            pending = self._pending
+        pending = self._pending
+        if pending and self._current:
+            applied = min(map(_ACKNOWLEDGED, self._current))
             while pending and pending[0][0] <= applied:
                 _, done = pending.popleft()
                 done(True)
-        learners = self._targets[len(self._current) :]
-        oldest = min([self.flushed, *(each.acknowledged for each in learners)])
+        oldest = self.flushed
+        for learner in self._targets[len(self._current) :]:
+            oldest = min(oldest, learner.acknowledged)
         self._room_until = oldest + LOG_BYTES_MAX
         self.changed.notify()
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from scheduler.libvirt.ring_disks.link import Signal
+from scheduler.libvirt.ring_disks.link import Signal, Take
 from scheduler.libvirt.ring_disks.spans import Buffer
 from tests.sim.areas.disks.storage import failure
 from tests.sim.timeline import GRID_S
@@ -159,6 +159,14 @@ class End:
             await self._wait()
             data, self.inbox = b"".join([data, *self.inbox]), []
         return data
+
+    async def feed(self, take: Take, start: Buffer = b"") -> memoryview:
+        buffer = memoryview(start)
+        while True:
+            used_bytes, needed_bytes = take(buffer)
+            if not needed_bytes:
+                return buffer[used_bytes:]
+            buffer = memoryview(await self.receive(buffer[used_bytes:], needed_bytes))
 
     async def receive_exactly(self, size_bytes: int) -> bytes:
         data = await self.receive(b"", size_bytes)
