@@ -125,6 +125,7 @@ class Service:
     async def _export(self, node: Node, call: ring.ExportRingDisk) -> ring.Export:
         """Return the NBD socket and the signed name by which a guest or a tool opens a disk."""
         group, entry = await node.get(call.disk_id)
+        await node.machine.keys.ciphers(group.record.layout)  # QEMU would not say which master key is missing
         name = self._names.name_of(Opening(group.id, entry.disk.uuid, call.server_id))
         return ring.Export(str(self._settings.nbd_socket), name)
 

@@ -16,6 +16,8 @@ from scheduler.libvirt.ring_disks.service import serve
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 from scheduler.libvirt.wire import Access
 
+MASTER_ID = "first"
+
 
 class LocalHost(Host):
     """Its service is a task."""
@@ -27,8 +29,9 @@ class LocalHost(Host):
         self.reservation.bind(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.reservation.getsockname()[1]}"
         (boot_file := folder / "boot").write_text("first")
+        self.master_keys = {MASTER_ID: bytes(range(32))}
         self.settings = DiskServiceSettings(
-            name, folder, self.address, sockets / name, boot_file, folder / "nodes.json"
+            name, folder, self.address, sockets / name, boot_file, folder / "nodes.json", self.master_keys.copy
         )
         self._access, self._nursery = access, nursery
 
@@ -56,7 +59,7 @@ class LocalHost(Host):
 
 
 @asynccontextmanager
-async def services(folder: Path, names="abc", access=Access(b"key"), checksums=True):  # noqa: B008
+async def services(folder: Path, names="abc", access=Access(b"key"), checksums=True, encrypts=False):  # noqa: B008
     """One host in each zone; a fourth shares the third's."""
     with tempfile.TemporaryDirectory(dir="/tmp") as sockets, ExitStack() as stack:
         async with trio.open_nursery() as nursery:
@@ -64,7 +67,8 @@ async def services(folder: Path, names="abc", access=Access(b"key"), checksums=T
             for host in hosts:
                 stack.enter_context(host.reservation)
             stores = (ring.Store(h.sr, h.name, h.name, (1, min(at, 2)), h.address) for at, h in enumerate(hosts))
-            config = ring.RingConfig(tuple(stores), checksums=checksums)
+            master_id = MASTER_ID if checksums else ""
+            config = ring.RingConfig(tuple(stores), checksums=checksums, master_id=master_id, encrypts=encrypts)
             for host in hosts:
                 await host.start()
             for host in hosts:

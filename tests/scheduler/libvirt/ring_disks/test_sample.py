@@ -16,7 +16,7 @@ from bench.disks.hosts import MIB, all_current
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX
 from scheduler.libvirt.ring_disks.checksums import sums_of
-from scheduler.libvirt.ring_disks.header import FORMAT, FORMAT_WITH_CHECKSUMS
+from scheduler.libvirt.ring_disks.header import FORMAT, FORMAT_WITH_CHECKSUMS, FORMAT_WITH_KEYS
 from tests.scheduler.libvirt.ring_disks.services import services
 
 BLOCK_BYTES = 4096
@@ -63,15 +63,15 @@ def damage(host):
             file.write(b"x" * 512)
 
 
-@pytest.mark.parametrize("number", [FORMAT, FORMAT_WITH_CHECKSUMS])
+@pytest.mark.parametrize("number", [FORMAT, FORMAT_WITH_CHECKSUMS, FORMAT_WITH_KEYS])
 async def test_a_sample_opens_with_its_snapshots_and_changes(tmp_path, number):
     """All three copies count as restored, so this is also the restore of a whole cluster."""
     unpack(number, tmp_path)
     async with services(tmp_path, checksums=False) as (a, _, _):
         await check_content(a)
         await a.until(all_current)
-        assert (await replication_of(a)).has_checksums == (number == FORMAT_WITH_CHECKSUMS)
-    assert bool(list(tmp_path.rglob(f"*{SUMS_SUFFIX}"))) == (number == FORMAT_WITH_CHECKSUMS)
+        assert (await replication_of(a)).has_checksums == (number >= FORMAT_WITH_CHECKSUMS)
+    assert bool(list(tmp_path.rglob(f"*{SUMS_SUFFIX}"))) == (number >= FORMAT_WITH_CHECKSUMS)
 
 
 @pytest.mark.medium
@@ -87,6 +87,18 @@ async def test_a_sample_gets_checksums_that_protect_it(tmp_path, number):
         await check_content(a)
 
 
+@pytest.mark.medium
+@pytest.mark.usefixtures("short_waits")
+async def test_a_sample_of_the_first_format_is_encrypted(tmp_path):
+    unpack(FORMAT, tmp_path)
+    async with services(tmp_path) as (a, _, _):
+        await a.until(all_current)
+        await a.call(ring.EncryptRingDisk("disk"))
+        await a.until(lambda copies: copies.encryption and not copies.encryption.has_plain_data)
+        await check_content(a)
+        assert not any(NEW in read_start(path, 8 * MIB) for path in a.files())
+
+
 def test_the_sample_with_checksums_has_those_of_this_version(tmp_path):
     """A changed algorithm would find every block of an existing disk damaged."""
     unpack(FORMAT_WITH_CHECKSUMS, tmp_path)
@@ -99,7 +111,7 @@ def test_the_sample_with_checksums_has_those_of_this_version(tmp_path):
 
 
 async def write_sample(folder):
-    async with services(folder, checksums=True) as hosts:
+    async with services(folder, encrypts=True) as hosts:
         await hosts[0].create(size_bytes=8 * MIB)
         await hosts[0].call(ring.TrackRingDisk(await hosts[0].find()))
         async with hosts[0].open() as disk:
@@ -111,7 +123,7 @@ async def write_sample(folder):
         for host in hosts:
             await host.stop()
     copies = [f"{host.name}/disks/{ring.FOLDER}" for host in hosts]
-    await trio.run_process(["tar", "--sparse", "-cJf", sample(FORMAT_WITH_CHECKSUMS), "-C", folder, *copies])
+    await trio.run_process(["tar", "--sparse", "-cJf", sample(FORMAT_WITH_KEYS), "-C", folder, *copies])
 
 
 if __name__ == "__main__":

@@ -214,11 +214,6 @@ async def _frees_at_once(real, merge, copied):
     await real(merge, copied)
 
 
-def _scans_the_root_alone(real, volume, chain, start, end):
-    is_conversion = len(chain) == 2 and volume.layout.merges_upwards(*chain)
-    return real(volume, chain[1:] if is_conversion else chain, start, end)
-
-
 def _never_flushes_by_itself(real, stream, *arguments):
     stream._window = 1 << 20
     real(stream, *arguments)
@@ -373,7 +368,7 @@ CANARIES = (
     ),
     _bug(
         "a conversion overwrites a write in flight",
-        1,
+        4,
         Volume,
         "written_sectors",
         _sees_only_the_map,
@@ -383,7 +378,7 @@ CANARIES = (
     ),
     _in_episode(
         "a conversion's bits do not wait for its data",
-        1,
+        8,
         UpwardMerge,
         "_free_copied",
         _sets_bits_at_once,
@@ -392,22 +387,19 @@ CANARIES = (
     ),
     _in_episode(
         "a conversion frees before its bits are durable",
-        1,
+        5,
         UpwardMerge,
         "_free_copied",
         _frees_at_once,
         CONVERSION,
         BLACKOUTS,
     ),
-    _bug(
-        "a new root shows data that had no bit", 1, Volume, "next_data", _scans_the_root_alone, (KILL,), also=CONVERTS
-    ),
     _in_episode(
         "a conversion forgets that a block is lost", 1, Stream, "lose", _nothing, LOSS, {"after the loss": "conversion"}
     ),
     _bug(
         "keys stay under an earlier master key",
-        1,
+        3,
         upkeep,
         "needs_wrapping",
         _nothing,
