@@ -350,6 +350,7 @@ class DiskSpec:
     copy_of      the disk id that it is a copy of, in the same pool
     image_id     names `image` for good, so that a driver may keep a copy on the SR and clone that
     copies       on the ring: the stores that get its copies. Without them the pool chooses
+    stands_for   the id of a disk whose place or data it takes. On the ring it is encrypted if that one is, as a copy is
     """
 
     disk_id: str
@@ -360,6 +361,7 @@ class DiskSpec:
     copy_of: str = ""
     image_id: str = ""
     copies: tuple[str, ...] = ()
+    stands_for: str = ""
 
 
 @dataclass(frozen=True, slots=True)

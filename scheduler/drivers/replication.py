@@ -15,6 +15,9 @@ RING_SR: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, "ringstead:disks-on-the-ring
 COPIES: Final = 3
 FAILOVER_AFTER_S_MIN: Final = 15.0
 """A crashed service is back sooner, and a host that is cut off has paused its guests by then."""
+LACKS_KEY: Final = "it lacks master key"
+"""How a host's problem with the ring begins if it cannot serve encrypted disks."""
+COPY_KEYS: Final = "copy the master key file to it from another node, and see `ringstead key cluster list`"
 
 
 def reserve_bytes(total_bytes: int) -> int:
@@ -133,6 +136,23 @@ class RingSettings:
     """How long a copy may be away, failed or slow before another store gets one."""
     failover_after_s: float = FAILOVER_AFTER_S_MIN
     """How long a host may be silent before its servers restart elsewhere."""
+    encrypts: bool | None = None
+    """Whether new disks are encrypted. None until somebody has chosen: the hosts then go on as they were last told."""
+
+
+@dataclass(frozen=True, slots=True)
+class MasterKeyIds:
+    """The ids of the master keys that the controller's machine has."""
+
+    rows: tuple[tuple[str, ...], ...] = ()
+    """A row for each generation of the cluster key, and in it a key for each line of the file. Both the oldest first."""
+    in_force: str = ""
+    """One of them; empty if it is not known."""
+    problem: str = ""
+    """Why it is not known."""
+
+
+NO_MASTER_KEYS: Final = MasterKeyIds()
 
 
 class RingVerbs(Protocol):
@@ -147,12 +167,18 @@ class RingVerbs(Protocol):
         ...
 
     async def configure(
-        self, settings: RingSettings, closed: Collection[str] = (), *, checksums: bool = False
+        self,
+        settings: RingSettings,
+        closed: Collection[str] = (),
+        *,
+        checksums: bool = False,
+        keys: MasterKeyIds = NO_MASTER_KEYS,
     ) -> list[str]:
         """Bring all hosts that answer up to date, once three zones have one. Returns a sentence for each that failed.
 
         The hosts in `closed` get no new copies. Call this only from data format 4 on: release 0.3 must not see the ring.
         `checksums` turns them on for good, as soon as all hosts can keep them. Set it only from data format 5 on.
+        With checksums, the hosts are also told which of the `keys` wraps the keys of disks.
         """
         ...
 
@@ -162,6 +188,10 @@ class RingVerbs(Protocol):
 
     async def scrub(self, disk_id: str) -> None:
         """Begin to compare a disk's copies."""
+        ...
+
+    async def encrypt(self, disk_id: str, *, new_key: bool = False) -> None:
+        """Begin to encrypt a disk, with the snapshots that share its copies. One with a key changes only for `new_key`."""
         ...
 
     async def rewrite_lost(self, disk_id: str, offset: int, length: int, data: bytes | None) -> None:

@@ -14,7 +14,7 @@ from operator import attrgetter, is_
 from typing import Any, Final, Generic, TypeVar
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, NetworkFacts, PoolInventory, SrFacts, VmFacts
-from scheduler.drivers.replication import RING_SR
+from scheduler.drivers.replication import LACKS_KEY, RING_SR
 from scheduler.libvirt.model import POOL_UUID, SrReport, network_uuid
 from scheduler.libvirt.view import Seen, View
 
@@ -139,11 +139,10 @@ def _networks(view: View) -> tuple[NetworkFacts, ...]:
 def _sr_facts(view: View, sr: str, reports: dict[str, SrReport]) -> SrFacts:
     """Return a storage's facts. `reports` is by host."""
     reach = frozenset(view.reach[sr])
-    problems = (
-        f"host {view.hosts[host].report.host.name}: {each.problem}"
-        for host, each in reports.items()
-        if each.problem and host not in reach
-    )
+    reasons = {host: each.problem for host, each in reports.items() if each.problem and host not in reach}
+    if sr == RING_SR:
+        reasons |= {host: f"{LACKS_KEY} {master_id}" for host, master_id in view.keyless.items()}
+    problems = (f"host {view.hosts[host].report.host.name}: {reason}" for host, reason in reasons.items())
     faults = {fault for host in reach for fault in reports[host].facts.merge_faults}
     unlisted = ""
     if sr == RING_SR and not view.lists_ring:

@@ -74,6 +74,11 @@ class Disk:
         """The id of the server that has it or owns it; empty for a free volume."""
         return self.attached_to or self.server_id
 
+    @property
+    def has_key(self) -> bool:
+        """Whether a report says that what is written to it is encrypted."""
+        return self.replication is not None and self.replication.encryption is not None
+
 
 @dataclass(frozen=True, slots=True)
 class Slot:
@@ -293,6 +298,10 @@ class Report:
     """Its setting of that name."""
     cpu_problem: str = ""
     """Why no guest can start with that setting."""
+    master_ids: tuple[str, ...] = ()
+    """The master keys that it has. Empty if it cannot read them."""
+    new_disks_master_id: str = ""
+    """The master key that it needs to create any disk on the ring. Empty while new disks are plain."""
 
 
 @lru_cache(maxsize=4096)

@@ -16,6 +16,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -32,6 +33,7 @@ from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.ring import RING_SR
 from scheduler.libvirt.definitions import Definition, in_use, newest, removed_srs
 from scheduler.libvirt.indexes import regrouped, updated
+from scheduler.libvirt.keyless import keyless_hosts, wrapped_counts
 from scheduler.libvirt.machine_types import to_boot
 from scheduler.libvirt.merged_ring import MergedRing, Source
 from scheduler.libvirt.model import (
@@ -175,6 +177,15 @@ class View:
             self.srs[RING_SR] = self._ring_storage(earlier)
             if not self.lists_ring:  # each disk still works if its own copies answer
                 self.reach[RING_SR] = [host for host, each in self._ring.sources.items() if each.report.serves]
+        counts = earlier.wrapped_counts if earlier else Counter[str]()
+        self.wrapped_counts: Counter[str] = wrapped_counts(counts, self._ring.gone, self._ring.come)
+        """By master key: how many disks and snapshots on the ring need it."""
+        live = {host: self.hosts[host].report for host in self.reach.get(RING_SR, ()) if self.is_live(host)}
+        self.needed_master_ids = {*self.wrapped_counts, *(each.new_disks_master_id for each in live.values())} - {""}
+        self.keyless = keyless_hosts(self.needed_master_ids, live)
+        """By host: a master key that it lacks. Such a host does not reach the ring."""
+        if self.keyless:
+            self.reach[RING_SR] = [host for host in self.reach[RING_SR] if host not in self.keyless]
         self._by_host: dict[str, tuple[Placed, ...]] = dict(earlier._by_host) if earlier else {}
         self._by_server: dict[str, tuple[Placed, ...]] = earlier._by_server if earlier else {}
         self._by_uuid: dict[str, tuple[Placed, ...]] = earlier._by_uuid if earlier else {}

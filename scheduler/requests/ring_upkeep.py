@@ -23,6 +23,7 @@ class SetRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-set"):
     scrub_every_s: float | None = None
     replace_after_s: float | None = None
     failover_after_s: float | None = None
+    encrypts: bool | None = None
 
 
 class ScrubRingDisks(InProject[tuple[str, ...], AnswerJson[list[str]]], action="storage.scrub"):

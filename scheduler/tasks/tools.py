@@ -27,6 +27,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
 )
 from scheduler.drivers.metrics import MetricStore
+from scheduler.drivers.replication import MasterKeyIds
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, NoValidHost, QuotaExceeded, SchedulerError
 from scheduler.images.library import ImageLibrary as ImageLibrary
 from scheduler.images.library import ImageUnreadable as ImageUnreadable
@@ -157,6 +158,8 @@ class Tools:
     """Whether no node can go back to release 0.3, which must not see the ring."""
     has_format_5: Callable[[], bool] = field(default=lambda: True)
     """Whether no node can go back to release 0.4. It is also false while no device answers."""
+    master_keys: Callable[[], Awaitable[MasterKeyIds]] | None = None
+    """Finds the master key that is to wrap the keys of disks."""
     jobs: PeriodicJobs = field(default_factory=PeriodicJobs)
     buckets: Callable[[Any, str, bool, Callable[[], Awaitable[None]]], Awaitable[Any]] | None = None
     """Carries out a request about a bucket, given its user, whether that is an administrator, and a check of the lease."""

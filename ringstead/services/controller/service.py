@@ -56,6 +56,7 @@ from ringstead.services.controller.failover import Failover, require_newest
 from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.machines import ClusterMachineServices
+from ringstead.services.controller.master_keys import MasterKeyInForce
 from ringstead.services.controller.metric_store import StoreMetrics
 from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.services.controller.present_rights import has_rights, present_rights
@@ -401,6 +402,7 @@ def _assemble(
         replica_buckets=partial(open_for_recovery, Sites(objects, Sealer(keys, SEALING_PURPOSE))),
         has_format_4=partial(has_format_4, cluster),
         has_format_5=partial(has_format_5, cluster),
+        master_keys=MasterKeyInForce(config, objects, partial(_proxy_config, config)),
         site=ClusterMachineServices(config, objects, keys),
     )
     settings = controller_settings(config)

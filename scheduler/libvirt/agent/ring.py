@@ -26,6 +26,7 @@ from scheduler.libvirt.calls.ring import (
     RING_SR,
     Configure,
     ConfigureRing,
+    EncryptRingDisk,
     ListSilentHosts,
     ReadRingConfig,
     RecoverRingDisk,
@@ -132,7 +133,8 @@ async def configure_ring(host: Host, call: ConfigureRing, channel: Channel) -> N
     async with host.locks[_LOCK]:
         config = call.config
         if (ring := ring_of(host)) is not None and ring.config.checksums:
-            config = replace(config, checksums=True)  # another controller may have just turned them on
+            # Another controller may have just turned them on, and named the first master key.
+            config = replace(config, checksums=True, master_id=config.master_id or ring.config.master_id)
         await trio.to_thread.run_sync(write_record, _file(host), config)
         ring = _open(host, config)
     with suppress(HypervisorError):
@@ -201,6 +203,7 @@ HANDLERS: Final[Handlers] = {
     ListSilentHosts: pass_on,
     ReplaceCopy: pass_on,
     ScrubRingDisk: pass_on,
+    EncryptRingDisk: pass_on,
     RewriteLostSectors: pass_on,
     RecoverRingDisk: pass_on,
 }

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.libvirt.wire import Call
 
 
@@ -44,6 +45,8 @@ class MakeDisk(Call[Disk | None]):
     is_new: bool = False
     """No report has ever shown the controller a disk with this id, so none can be in use. It is then made on the ring even
     while the list of disks is incomplete."""
+    encrypts: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    """See `CreateRingDisk.encrypts`. Other storage ignores it."""
 
 
 @dataclass(frozen=True)

@@ -526,7 +526,8 @@ class Hosts:
                 self.changed()
             if (report := link.report) is not None:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
-                settings = (report.definitions, report.bridges, report.host.address, report.ring_address)
+                addresses = report.host.address, report.ring_address
+                settings = (report.definitions, report.bridges, addresses, report.master_ids)
                 if (lasting, settings) != link.noted:
                     note = Note(report, link.dead, report.boot if link.dead else link.fenced_boot)
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(note), 1))

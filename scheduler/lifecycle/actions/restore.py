@@ -76,7 +76,8 @@ async def fill_disks(job: Job) -> Outcome:
         if old.size_bytes < disk.size_bytes:
             raise RequestError(f"disk {disk.name} of the backup has {disk.size_bytes:,} bytes; grow {old.name} first")
         image = repository_of(job.tools, manifest.record).image(manifest, index)
-        specs[index] = DiskSpec(scratch_id(job.task, index), old.name, old.size_bytes, old.sr, image, copies=old.copies)
+        scratch = scratch_id(job.task, index)
+        specs[index] = DiskSpec(scratch, old.name, old.size_bytes, old.sr, image, copies=old.copies, stands_for=disk_id)
         if specs[index].disk_id not in present and not take_room_beside(room, old):
             raise NextSr(f"the storage of {old.name} has no room for a second copy; restore to a new server or volume")
     for position, (index, spec) in enumerate(specs.items()):

@@ -151,7 +151,8 @@ async def copy_volume(job: Job) -> Outcome:
     target, new = job.tools.pools.hypervisor(data.pool), scratch_id(job.task, _NEW)
     await _assert_detached(job, volume)
     _, claim = await job.holds(volume.id)
-    spec = DiskSpec(new, volume.name, volume.size_bytes, data.sr, copies=claim.disks[0].copies if claim else ())
+    copies = claim.disks[0].copies if claim else ()
+    spec = DiskSpec(new, volume.name, volume.size_bytes, data.sr, copies=copies, stands_for=volume.id)
     frozen = [scratch_id(job.task, _FIRST_SNAPSHOT + index) for index in range(len(snapshots))]
     for disk_id in (*frozen, new):  # of an earlier attempt
         await target.delete_disk(disk_id)

@@ -31,7 +31,10 @@ async def copy_snapshot(job: Job) -> Outcome:
         raise Gone(f"the pool does not have the disk of volume {volume.name}; make a new volume from the snapshot")
     if any(disk.disk_id == volume.id for vm in inventory.vms for disk in vm.disks):
         raise WrongState(f"volume {volume.name} is in a VM; detach it first")
-    spec = DiskSpec(scratch_id(job.task, 0), old.name, old.size_bytes, old.sr, copy_of=data.snapshot, copies=old.copies)
+    scratch = scratch_id(job.task, 0)
+    spec = DiskSpec(
+        scratch, old.name, old.size_bytes, old.sr, copy_of=data.snapshot, copies=old.copies, stands_for=volume.id
+    )
     if spec.disk_id not in present and not take_room_beside(await room_by_sr(job), old):
         raise NextSr(f"the storage of {volume.name} has no room for a second copy; make a new volume from the snapshot")
     await job.tools.pools.hypervisor(data.pool).create_disk(spec, job.progress)

@@ -149,10 +149,11 @@ def _spec(job: Job, manifest: Manifest, claim: Claim) -> ServerSpec:
     """
     record, fields, srs = manifest.record, manifest.server["fields"], {each.disk_id: each.sr_id for each in claim.disks}
     name, repository = f"test of {record.name}", repository_of(job.tools, record)
-    root, *disks = (
-        DiskSpec(key := scratch_id(job.task, index), name, disk.size_bytes, srs[key], repository.image(manifest, index))
-        for index, disk in enumerate(record.disks)
-    )
+    specs = []
+    for index, disk in enumerate(record.disks):
+        key, content = scratch_id(job.task, index), repository.image(manifest, index)
+        specs.append(DiskSpec(key, name, disk.size_bytes, srs[key], content, stands_for=disk.disk_id))
+    root, *disks = specs
     if saved := saved_first_boot(manifest, claim.owner):
         image = config_drive(Guest(saved.instance_id, saved.hostname, saved.public_keys))
         drive = DiskSpec(scratch_id(job.task, len(record.disks)), name, DRIVE_BYTES, root.sr, image)

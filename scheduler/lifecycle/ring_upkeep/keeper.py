@@ -13,7 +13,7 @@ import trio
 
 from scheduler.drivers.differences import Selection
 from scheduler.drivers.hypervisor import HypervisorError, PoolInventory
-from scheduler.drivers.replication import RING_SR, CopyState, RingVerbs, ring_verbs
+from scheduler.drivers.replication import NO_MASTER_KEYS, RING_SR, CopyState, RingVerbs, ring_verbs
 from scheduler.lifecycle.ring_upkeep.replacements import (
     Absences,
     Group,
@@ -26,6 +26,7 @@ from scheduler.lifecycle.ring_upkeep.replacements import (
     plan_replacements,
     stalls_after_poll,
 )
+from scheduler.lifecycle.ring_upkeep.settings import ring_settings
 from scheduler.pools.links import PoolLink
 from scheduler.records import store
 from scheduler.records.types import HostRecord
@@ -108,10 +109,12 @@ class _Keeper:
             return []
         if not tools.has_format_4() and not any(sr.uuid == RING_SR for sr in link.inventory.srs):
             return []
-        settings = await self._verbs.settings()
+        has_format_5 = tools.has_format_5()  # before any wait, or a new ring could begin without encryption
+        keys = await tools.master_keys() if tools.master_keys and has_format_5 else NO_MASTER_KEYS
+        settings = await ring_settings(tools.database, self._verbs)
         hosts = await tools.database.transact(lambda c: store.all_of(c, HostRecord, pool_id=link.record.id))
         closed = {host.id for host in hosts if host.maintenance or not host.enabled}
-        problems = await self._verbs.configure(settings, closed, checksums=tools.has_format_5())
+        problems = await self._verbs.configure(settings, closed, checksums=has_format_5, keys=keys)
         await self._replace(link.inventory, hosts, settings.replace_after_s)
         return [*problems, *self._refusals().values()]
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.lifecycle.ring_upkeep.settings import encrypt_by_default
 from scheduler.networks import nodes
 from scheduler.pools.storage_choice import AUTOMATIC, read_default, write_default
 from scheduler.records import store
@@ -24,7 +25,7 @@ DEFAULT_FLAVORS: Final = (
 
 
 def add_to_new_cloud(connection: Connection) -> None:
-    """Set up a new cloud: add the default flavors, prefer the ring as storage, and restrict the nodes' ports.
+    """Set up a new cloud: add the default flavors, prefer the ring as storage, encrypt it, and restrict the nodes' ports.
 
     It does nothing if the cloud has a pool or a flavor.
     """
@@ -33,6 +34,7 @@ def add_to_new_cloud(connection: Connection) -> None:
         for flavor in DEFAULT_FLAVORS:
             store.add(connection, flavor)
         write_default(connection, read_default(connection) or AUTOMATIC)
+        encrypt_by_default(connection)
         nodes.write(connection, nodes.PortPolicy(True, nodes.read_policy(connection).allowed))
 
 

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Final
 
 from scheduler.drivers.hypervisor import PowerState
-from scheduler.drivers.replication import COPIES
+from scheduler.drivers.replication import COPIES, COPY_KEYS, LACKS_KEY
 from scheduler.pools.safety.disks import (
     AWAY,
     BEHIND,
@@ -142,11 +142,7 @@ def ring_health(
         return RingHealth(False, by_state, tuple(troubles))
     copies = [copy for disk in disks for copy in disk.safety.copies]
     repairs = [copy.progress or 0.0 for copy in copies if copy.state == BEHIND]
-    remedy = "its guests on the ring may be paused, so run `ringstead status` there"
-    unusable = [
-        Trouble(Safety.SAFE, f"the ring cannot be used by {each}", remedy, each.partition(":")[0])
-        for each in pool.ring.problems
-    ]
+    unusable = [_unusable(problem) for problem in pool.ring.problems]
     stores = store_health(pool)
     of_stores = (*space_troubles(pool, stores, names), *_failures(disks), *slow_troubles(stores.values()))
     unusable += _away_directories(pool, copies)
@@ -166,6 +162,14 @@ def ring_health(
         without_checksums=sum(not disk.safety.has_checksums for disk in disks),
         unverified_block_count=sum(disk.safety.unverified_block_count for disk in disks),
     )
+
+
+def _unusable(problem: str) -> Trouble:
+    """Return the trouble of a host that cannot use the ring."""
+    remedy = "its guests on the ring may be paused, so run `ringstead status` there"
+    if LACKS_KEY in problem:
+        remedy = COPY_KEYS
+    return Trouble(Safety.SAFE, f"the ring cannot be used by {problem}", remedy, problem.partition(":")[0])
 
 
 def loss_of(pool: PoolDisks, disks: Sequence[RingDisk], hosts: Collection[str]) -> Loss:

@@ -22,6 +22,7 @@ from scheduler.lifecycle.ring_upkeep.keeper import choose_store
 from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten, SectorRepair
 from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery, plan_recovery
 from scheduler.lifecycle.ring_upkeep.replacements import Group, groups_of
+from scheduler.lifecycle.ring_upkeep.settings import ring_settings
 from scheduler.pools.links import PoolLink
 from scheduler.pools.safety.pool import PoolDisks
 from scheduler.records import store
@@ -58,7 +59,8 @@ async def show_ring_upkeep(request: ShowRingUpkeep, context: Context) -> RingUpk
         if obstacle := link.ring_obstacles.get(group.id):
             found.append(Replacement(group.name, obstacle=obstacle))
     stores = tuple(sr.name for sr in inventory.srs if sr.is_store and RING_SR in names)
-    return RingUpkeep(await verbs.settings(), stores, tuple(found), link.ring_problems)
+    settings = await ring_settings(context.tools.database, verbs)
+    return RingUpkeep(replace(settings, encrypts=bool(settings.encrypts)), stores, tuple(found), link.ring_problems)
 
 
 @handles(SetRingUpkeep)
@@ -71,6 +73,8 @@ async def set_ring_upkeep(request: SetRingUpkeep, context: Context) -> RingUpkee
         raise RequestError(f"a copy is replaced after {REPLACE_AFTER_S_MIN:g} seconds to a year, or never")
     if request.failover_after_s and not FAILOVER_AFTER_S_MIN <= request.failover_after_s <= WAIT_S_MAX:
         raise RequestError(f"servers fail over after {FAILOVER_AFTER_S_MIN:g} seconds to a year, or never")
+    if request.encrypts:
+        require_format_5(context)
     _, verbs = _ring_pool(context)
     given = {name: value for name, value in vars(request).items() if value is not None}
     await verbs.store_settings(replace(await verbs.settings(), **given))
@@ -177,6 +181,12 @@ async def recover_ring_disks(request: RecoverRingDisks, context: Context) -> tup
 
 def _survivors(plans: tuple[DiskRecovery, ...]) -> dict[str, tuple[str, ...]]:
     return {plan.disk_id: plan.stores[:1] for plan in plans}
+
+
+def require_format_5(context: Context) -> None:
+    """Raise RequestError while a node can go back to a release that cannot read encrypted disks."""
+    if not context.tools.has_format_5():
+        raise RequestError("disks can be encrypted only after `ringstead upgrade finish`")
 
 
 def _ring_pool(context: Context) -> tuple[PoolLink, RingVerbs]:

@@ -46,7 +46,7 @@ class RingPool(MemoryHypervisor):
     async def store_settings(self, settings):
         self.stored = settings
 
-    async def configure(self, settings, closed=(), *, checksums=False):
+    async def configure(self, settings, closed=(), *, checksums=False, keys=None):
         self.closed = set(closed)
         self.checksums = checksums
         return []

@@ -58,6 +58,7 @@ def show(session: Session) -> None:
     type=Duration(),
     help="How long a host may be silent before its servers restart elsewhere, or never.  [15s]",
 )
+@click.option("--encrypt/--no-encrypt", default=None, help="Whether new disks are encrypted.  [on in new clusters]")
 @pass_session
 def set_(
     session: Session,
@@ -65,12 +66,15 @@ def set_(
     scrub_every: int | None,
     replace_after: int | None,
     failover_after: int | None,
+    encrypt: bool | None,
 ) -> None:
-    """Set the pace of repairs, scrubs and replacements."""
+    """Set the pace of repairs, scrubs and replacements, and whether new disks are encrypted."""
     rate = parse_rate_limit(repair_rate, unlimited="unlimited")
-    request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after)
+    request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after, encrypt)
     if request == SetRingUpkeep():
-        raise UsageError("nothing to set: give --repair-rate, --scrub-every, --replace-after or --failover-after")
+        raise UsageError(
+            "nothing to set: give --repair-rate, --scrub-every, --replace-after, --failover-after or --encrypt"
+        )
     _show(session.send(request, typed=True), session.as_json)
 
 
@@ -101,6 +105,7 @@ def _show(found: RingUpkeep, as_json: bool) -> None:
             ("scrub every", _period_text(settings.scrub_every_s)),
             ("replace after", _period_text(settings.replace_after_s)),
             ("failover after", _period_text(settings.failover_after_s)),
+            ("encrypt new disks", "yes" if settings.encrypts else "no"),
             *map(_line, found.replacements),
             *(("problem", problem) for problem in found.problems),
         ]

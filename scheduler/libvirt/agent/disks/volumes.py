@@ -74,7 +74,7 @@ async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None
             return None
         disk = _sized(disk, 0 if content is None else content.size_bytes)
         disk = replace(disk, unfinished=False)
-        return await make_filled(storage, disk, content, channel.progress, is_new=call.is_new)
+        return await make_filled(storage, disk, content, channel.progress, is_new=call.is_new, encrypts=call.encrypts)
 
 
 async def find_earlier(storage: Storage, call: MakeDisk) -> Disk | None:
@@ -113,11 +113,17 @@ async def _from_cache(host: Host, storage: Directory, call: MakeDisk, channel: C
 
 
 async def make_filled(
-    storage: Storage, disk: Disk, content: Content | None, progress: Progress, *, is_new: bool = False
+    storage: Storage,
+    disk: Disk,
+    content: Content | None,
+    progress: Progress,
+    *,
+    is_new: bool = False,
+    encrypts: bool = False,
 ) -> Disk:
     """Create a disk and fill it. It stays unfinished if `disk` is. After a failure it is deleted.
 
-    For `is_new`, see `MakeDisk`.
+    For `is_new` and `encrypts`, see `MakeDisk`.
     """
 
     def ours(found: Disk) -> Disk:
@@ -126,8 +132,8 @@ async def make_filled(
         return found
 
     try:
-        if is_new and isinstance(storage, RingStorage):
-            await storage.create(disk, is_new=True)
+        if isinstance(storage, RingStorage):
+            await storage.create(disk, is_new=is_new, encrypts=encrypts)
         else:
             await storage.create(replace(disk, unfinished=True))
         if content is not None:

@@ -9,7 +9,7 @@ from typing import Any, Final
 import libvirt
 import trio
 
-from scheduler.drivers.hypervisor import HostFacts, PowerState, VmFacts
+from scheduler.drivers.hypervisor import HostFacts, PowerState, Refused, VmFacts
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.drivers.stalls import Ending, Stall, StallReason
 from scheduler.libvirt.agent import tpm
@@ -129,7 +129,17 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         knows_changes=True,
         cpu_model=settings.cpu_model,
         cpu_problem=setting_problem(settings.cpu_model, machine.cpu_offer),
+        master_ids=await trio.to_thread.run_sync(_master_ids, host),
+        new_disks_master_id=ring.config.master_id if ring and ring.config.encrypts else "",
     )
+
+
+def _master_ids(host: Host) -> tuple[str, ...]:
+    """Return the ids of the host's master keys, or none if their files cannot be read. Blocks."""
+    try:
+        return tuple(host.settings.load_master_keys())
+    except Refused:
+        return ()
 
 
 async def describe_changes(host: Host, call: DescribeChanges, channel: Channel) -> ReportChanges:

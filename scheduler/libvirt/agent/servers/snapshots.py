@@ -185,7 +185,11 @@ async def _revert(host: Host, vm: Vm, slot: Slot, snapshot: Disk) -> None:
     storage = host.storage(slot.sr)
     if await storage.find(slot.disk_id) is None:
         disk = replace(snapshot, disk_id=slot.disk_id, uuid=str(uuid.uuid4()), snapshot_of="", unfinished=True)
-        await storage.create(replace(disk, holder=host.uuid, attached_to=vm.server_id))
+        disk = replace(disk, holder=host.uuid, attached_to=vm.server_id)
+        if isinstance(storage, RingStorage):
+            await storage.create(disk, encrypts=snapshot.has_key)
+        else:
+            await storage.create(disk)
     host.require_holder(disk := await host.disk(slot.sr, slot.disk_id))
     await storage.revert(disk, snapshot)
     await storage.change(slot.disk_id, lambda found: replace(found, unfinished=False))

@@ -121,9 +121,9 @@ class RingStorage:
                     raise
         return disk
 
-    async def create(self, disk: Disk, *, is_new: bool = False) -> None:
-        """See `Storage.create`, and `MakeDisk.is_new`."""
-        await self.call(CreateRingDisk(replace(disk, unfinished=True, replication=None), is_new))
+    async def create(self, disk: Disk, *, is_new: bool = False, encrypts: bool = False) -> None:
+        """See `Storage.create`, and `CreateRingDisk` for the options."""
+        await self.call(CreateRingDisk(replace(disk, unfinished=True, replication=None), is_new, encrypts))
 
     async def element(self, disk: Disk) -> Element:
         """See `Storage.element`. Without the host's cache, a live migration is safe."""

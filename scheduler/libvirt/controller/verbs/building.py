@@ -128,7 +128,7 @@ class Building:
                 progress(sum(shares) / sum(weights))
 
             try:
-                await self._volumes.make(own[index], host, spec.server_id, part, report=False)
+                await self._volumes.make(own[index], host, spec.server_id, part, report=False, siblings=own)
             except Exception as error:
                 errors.append(error)
 

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import Final
 
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, Unreachable
-from scheduler.drivers.replication import RingSettings
+from scheduler.drivers.replication import NO_MASTER_KEYS, MasterKeyIds, RingSettings
 from scheduler.libvirt.calls.ring import (
     REWRITE_BYTES_MAX,
     RING_SR,
     ConfigureRing,
+    EncryptRingDisk,
     ReadRingConfig,
     RecoverRingDisk,
     ReplaceCopy,
@@ -23,6 +25,7 @@ from scheduler.libvirt.calls.ring import (
 )
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.ring_stores import can_begin, earlier_hosts, wanted_stores, watched_hosts
+from scheduler.libvirt.controller.wrapping import Wrapping, choose_wrapping, wrapping_problems
 from scheduler.libvirt.wire import Call, pack, unpack
 
 CALL_S_MAX: Final = 60.0
@@ -45,7 +48,12 @@ class Ring:
         await self._hosts.notes.write(_NOTE, pack(settings))
 
     async def configure(
-        self, settings: RingSettings, closed: Collection[str] = (), *, checksums: bool = False
+        self,
+        settings: RingSettings,
+        closed: Collection[str] = (),
+        *,
+        checksums: bool = False,
+        keys: MasterKeyIds = NO_MASTER_KEYS,
     ) -> list[str]:
         hosts, problems = self._hosts, list[str]()
         if not any(seen.report.ring_config for seen in hosts.view.hosts.values()) and not can_begin(hosts.view):
@@ -71,6 +79,38 @@ class Ring:
             problems += [f"disks get no checksums until host {name} is upgraded" for name in earlier.values()]
             has_checksums = not earlier
         wanted = RingConfig(stores, settings.repair_bytes_per_s, settings.scrub_every_s, watched, has_checksums)
+        if checksums or has_checksums:
+            wanted = replace(wanted, encrypts=await self._encrypts(settings))
+        if has_checksums:
+            wrapping = self._wrapping(keys, members, earlier)
+            problems += wrapping_problems(hosts.view, keys, wrapping, encrypts=wanted.encrypts)
+            wanted = replace(wanted, master_id=wrapping.master_id)
+        return sorted([*problems, *await self._tell(wanted, digests, earlier)])
+
+    async def _encrypts(self, settings: RingSettings) -> bool:
+        """Decide whether new disks are encrypted. A database from before that was turned on learns it from the hosts."""
+        if settings.encrypts is None and any(config.encrypts for config in self._configs.values()):
+            if (stored := await self.settings()).encrypts is None:
+                await self.store_settings(replace(stored, encrypts=True))
+            return True
+        return bool(settings.encrypts)
+
+    def _wrapping(self, keys: MasterKeyIds, members: Collection[str], earlier: Collection[str]) -> Wrapping:
+        """Choose the master key. Removed hosts, and those of an earlier release, hold nothing up."""
+        view = self._hosts.view
+        answering = {seen.report.host.name for seen in view.hosts.values() if not seen.problem}
+        of_ring = []
+        for host, seen in view.hosts.items():
+            name = seen.report.host.name
+            is_replaced = bool(seen.problem) and name in answering
+            if seen.report.ring_address and name in members and host not in earlier and not is_replaced:
+                of_ring.append(seen)
+        told = {config.master_id for config in self._configs.values()} - {""}
+        return choose_wrapping(keys, told, of_ring)
+
+    async def _tell(self, wanted: RingConfig, digests: Mapping[str, str], earlier: Collection[str]) -> list[str]:
+        """Send the configuration to the hosts that have another one. Returns a sentence for each that failed."""
+        hosts, problems = self._hosts, list[str]()
 
         async def tell(host: str, config: RingConfig) -> None:
             try:
@@ -78,14 +118,22 @@ class Ring:
             except HypervisorError as error:
                 problems.append(f"host {hosts.agent(host).name} lacks the ring's configuration: {error}")
 
-        # An earlier release drops the switch, so its digest would never be the wanted one.
-        for_earlier = replace(wanted, checksums=False)
-        wanted_digest, earlier_digest = wanted.digest, for_earlier.digest
+        @cache
+        def variant(is_earlier: bool, kept_id: str) -> tuple[RingConfig, str]:
+            """Return what such a host would store, and its digest. An earlier release drops the switches."""
+            if is_earlier:
+                config = replace(wanted, checksums=False, master_id="", encrypts=False)
+            else:
+                config = replace(wanted, master_id=wanted.master_id or kept_id)
+            return config, config.digest
+
         async with trio.open_nursery() as nursery:
             for host, digest in digests.items():
-                if digest != (earlier_digest if host in earlier else wanted_digest):
-                    nursery.start_soon(tell, host, for_earlier if host in earlier else wanted)
-        return sorted(problems)
+                kept_id = self._configs[digest].master_id if digest else ""
+                config, wanted_digest = variant(host in earlier, kept_id)
+                if digest != wanted_digest:
+                    nursery.start_soon(tell, host, config)
+        return problems
 
     def _digests(self) -> dict[str, str]:
         """The digests by host, for those with a disk service that answer."""
@@ -98,6 +146,9 @@ class Ring:
 
     async def scrub(self, disk_id: str) -> None:
         await self._call(self._host_of(disk_id), ScrubRingDisk(disk_id))
+
+    async def encrypt(self, disk_id: str, *, new_key: bool = False) -> None:
+        await self._call(self._host_of(disk_id), EncryptRingDisk(disk_id, new_key))
 
     async def rewrite_lost(self, disk_id: str, offset: int, length: int, data: bytes | None) -> None:
         for start in range(0, length, REWRITE_BYTES_MAX):
@@ -114,7 +165,7 @@ class Ring:
         disk = view.disks.get(disk_id)
         current = disk.replication.current if disk and disk.replication else ()
         live = (host for copy in current for host in view.reach.get(copy.sr, ()) if view.is_live(host))
-        return next(live, "") or self._hosts.host_of_sr(RING_SR)
+        return next((host for host in live if host not in view.keyless), "") or self._hosts.host_of_sr(RING_SR)
 
     async def _call(self, host: str, call: Call[None]) -> None:
         with trio.move_on_after(CALL_S_MAX):

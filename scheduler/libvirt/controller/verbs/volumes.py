@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -34,9 +34,11 @@ class Volumes:
         progress: Progress = lambda done: None,
         *,
         report: bool = True,
+        siblings: Iterable[DiskSpec] = (),
     ) -> Disk:
         """A finished disk on `spec.sr`, made through that host. With `server_id` it is that server's own, and held by the
-        host from its first moment. Without `report` the caller reads the host's report afterwards.
+        host from its first moment. Without `report` the caller reads the host's report afterwards. `siblings` are
+        the server's disks that are made at the same time.
 
         Raises NextSr, Gone (`copy_of`), Refused."""
         disk = Disk(spec.disk_id, self._hosts.owner, str(uuid.uuid4()), spec.sr, spec.name, spec.size_bytes)
@@ -45,7 +47,7 @@ class Volumes:
             disk = replace(disk, server_id=server_id, attached_to=server_id, holder=host)
         send: _Send = partial(self._hosts.call, host) if report else self._hosts.agent(host).call
         is_new = not self._hosts.view.copies_of(disk.disk_id)
-        call = MakeDisk(disk, is_new=is_new)
+        call = MakeDisk(disk, is_new=is_new, encrypts=self._needs_key(server_id, [spec, *siblings]))
         if spec.image is not None:
             made = await self._from_image(replace(call, image_id=spec.image_id), spec.image, send, progress)
         else:
@@ -54,6 +56,14 @@ class Volumes:
         assert made is not None
         progress(1.0)
         return made
+
+    def _needs_key(self, server_id: str, specs: Iterable[DiskSpec]) -> bool:
+        """Whether a new disk copies or replaces an encrypted one, or joins a server that has one."""
+        view = self._hosts.view
+        related = [view.disks.get(disk_id) for spec in specs for disk_id in (spec.copy_of, spec.stands_for)]
+        if server_id:
+            related += view.disks_of(server_id)
+        return any(disk is not None and disk.has_key for disk in related)
 
     async def _from_image(self, call: MakeDisk, image: ImageSource, send: _Send, progress: Progress) -> Disk | None:
         """Make a disk from an image, from the storage's cached copy if there is one.
