@@ -17,7 +17,7 @@ FAILOVER_AFTER_S_MIN: Final = 15.0
 """A crashed service is back sooner, and a host that is cut off has paused its guests by then."""
 LACKS_KEY: Final = "it lacks master key"
 """How a host's problem with the ring begins if it cannot serve encrypted disks."""
-COPY_KEYS: Final = "copy the master key file to it from another node, and see `ringstead key cluster list`"
+COPY_KEYS: Final = "copy the master key file to it from another node, and see `ringstead key cluster status`"
 
 
 def reserve_bytes(total_bytes: int) -> int:

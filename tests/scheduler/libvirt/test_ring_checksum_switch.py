@@ -7,7 +7,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from scheduler.drivers.replication import RING_SR, LostRange, RingSettings
+from scheduler.drivers.notes import MemoryNotes
+from scheduler.drivers.replication import NO_MASTER_KEYS, RING_SR, LostRange, MasterKeyIds, RingSettings
 from scheduler.libvirt.agent import ring as agent_ring
 from scheduler.libvirt.agent.files import encode_record, read_record
 from scheduler.libvirt.agent.host import Host
@@ -28,6 +29,8 @@ class FakeAgent:
     is_upgraded: bool = True
     is_silent: bool = False
     config: RingConfig | None = None
+    master_ids: tuple[str, ...] = ()
+    is_member: bool = True
 
     @property
     def name(self) -> str:
@@ -41,21 +44,25 @@ class FakeHosts:
     def __init__(self, *agents: FakeAgent) -> None:
         self.agents = {uuid_of(agent.number): agent for agent in agents}
         self.told_count = 0
+        self.disks = ()
+        self.notes = MemoryNotes()
 
     @property
     def view(self) -> View:
         """The view of the hosts' present reports."""
         reports = []
         for agent in self.agents.values():
-            seen = host(agent.number, silent=agent.is_silent)
+            seen = host(agent.number, *self.disks, silent=agent.is_silent)
             digest = "" if agent.config is None else agent.config.digest
-            report = replace(seen.report, ring_config=digest, knows_checksums=agent.is_upgraded)
+            report = replace(
+                seen.report, ring_config=digest, knows_checksums=agent.is_upgraded, master_ids=agent.master_ids
+            )
             reports.append(replace(seen, report=report))
         return View("us", reports)
 
     def members(self) -> list[FakeAgent]:
         """All hosts."""
-        return list(self.agents.values())
+        return [agent for agent in self.agents.values() if agent.is_member]
 
     async def call(self, uuid: str, call: ConfigureRing | ReadRingConfig) -> RingConfig | None:
         """Answer as that host's agent."""
@@ -66,12 +73,15 @@ class FakeHosts:
         agent.config = replace(call.config, checksums=call.config.checksums and agent.is_upgraded)
         return None
 
-    async def settle(self, *, checksums: bool) -> list[str]:
+    async def settle(
+        self, *, checksums: bool, settings: RingSettings | None = None, keys: MasterKeyIds = NO_MASTER_KEYS
+    ) -> list[str]:
         """Let a new controller configure the hosts, and check that it then leaves them alone. Returns its problems."""
         ring = Ring(self)
-        await ring.configure(RingSettings(), checksums=checksums)
+        settings = settings or RingSettings()
+        await ring.configure(settings, checksums=checksums, keys=keys)
         told_count = self.told_count
-        problems = await ring.configure(RingSettings(), checksums=checksums)
+        problems = await ring.configure(settings, checksums=checksums, keys=keys)
         assert self.told_count == told_count
         return problems
 
@@ -149,7 +159,7 @@ def test_a_host_of_release_0_4_does_not_use_the_ring_once_disks_have_checksums()
 
 
 async def test_an_agent_never_turns_checksums_off(tmp_path: Path, monkeypatch: Any) -> None:
-    """It takes the rest of a configuration that was decided before they were turned on."""
+    """It takes the rest of a configuration that was decided before they were turned on. Its master key stays too."""
 
     async def machine() -> SimpleNamespace:
         return SimpleNamespace(is_xen=False)
@@ -159,6 +169,8 @@ async def test_an_agent_never_turns_checksums_off(tmp_path: Path, monkeypatch: A
     agent = Host(settings, Access(b"key"))
     agent.uuid = "a"
     monkeypatch.setattr(agent, "machine", machine)
-    for config in (RingConfig(checksums=True), RingConfig(repair_bytes_per_s=5)):
+    for config in (RingConfig(checksums=True, master_id="a1"), RingConfig(repair_bytes_per_s=5)):
         await agent_ring.configure_ring(agent, ConfigureRing(config), None)
-    assert read_record(tmp_path / "ring.json", RingConfig) == RingConfig(repair_bytes_per_s=5, checksums=True)
+    assert read_record(tmp_path / "ring.json", RingConfig) == RingConfig(
+        repair_bytes_per_s=5, checksums=True, master_id="a1"
+    )

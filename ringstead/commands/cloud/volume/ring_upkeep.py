@@ -105,7 +105,7 @@ def _show(found: RingUpkeep, as_json: bool) -> None:
             ("scrub every", _period_text(settings.scrub_every_s)),
             ("replace after", _period_text(settings.replace_after_s)),
             ("failover after", _period_text(settings.failover_after_s)),
-            ("encrypt new disks", "yes" if settings.encrypts else "no"),
+            ("new disks", "encrypted" if settings.encrypts else "not encrypted"),
             *map(_line, found.replacements),
             *(("problem", problem) for problem in found.problems),
         ]
