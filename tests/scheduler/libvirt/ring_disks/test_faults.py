@@ -1,4 +1,4 @@
-"""Disk services as real processes with TLS, which are killed, frozen, cut off, or out of space.
+"""Disk services as real processes with TLS and encryption, which are killed, frozen, cut off, or out of space.
 
 A kill leaves the page cache alone. Lost and torn writes are the simulator's part.
 """
@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import tempfile
 from collections import defaultdict
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count, product
 from pathlib import Path
@@ -41,6 +42,7 @@ USUAL_FAULTS = [("freeze", "copy"), ("cut", "takeover"), ("kill", "all"), ("free
 CALM_FAULTS = [(action, "copy") for action in ("kill", "freeze", "cut")] * 2
 """The long run begins with these. Later a disk seldom has three current copies, and only then is the pause bounded."""
 PAUSE_S_MAX = 5.0
+SNAPSHOTS_PER_KEY = 10
 FULL = "its file system is full"
 
 
@@ -81,6 +83,7 @@ class FaultRun:
         self.hosts, self.holder, self._random, self._nursery = hosts, hosts.all[0], random, nursery
         self.pauses_s = defaultdict(list)
         self.snapshot_count = 0
+        self.key_count = 0
         self.is_ending = False
         self._versions = count(1)
         self._acknowledged_s, self._pause_s = trio.current_time(), 0.0
@@ -107,7 +110,10 @@ class FaultRun:
         await eventually(lambda: self.guest.flush_count >= wanted, "the guest goes on")
 
     async def take_snapshots(self):
-        """Each must have what was flushed before it, and nothing that was written after it. Two exist at most."""
+        """Each must have what was flushed before it, and nothing that was written after it. Two exist at most.
+
+        Now and then the disk gets a new key, so that faults meet conversions too.
+        """
         while not self.is_ending:
             name, lowest = f"snapshot-{self.snapshot_count}", self.guest.flushed
             await persist(lambda: self.holder.snapshot(name))  # noqa: B023
@@ -115,8 +121,15 @@ class FaultRun:
             await trio.sleep(self._random.uniform(0, 2))
             check_between(lowest, await persist(lambda: self.read(name, "")), highest, name)  # noqa: B023
             await self.delete(f"snapshot-{self.snapshot_count - 1}")
+            if self.snapshot_count % SNAPSHOTS_PER_KEY == 0:
+                await self._change_key()
             self.snapshot_count += 1
         await self.delete(f"snapshot-{self.snapshot_count - 1}")
+
+    async def _change_key(self):
+        with suppress(HypervisorError, OSError):  # as while the last conversion runs
+            await self.holder.call(ring.EncryptRingDisk("disk", new_key=True))
+            self.key_count += 1
 
     async def delete(self, disk_id):
         await persist(lambda: self.holder.call(ring.DeleteRingDisk(disk_id)))
@@ -166,7 +179,7 @@ class FaultRun:
 
     def report(self):
         """Only the loss of one of three current copies has a bound. The other pauses include the fault's own length."""
-        lines = [f"{self.snapshot_count} snapshots; the longest pause of the guest:"]
+        lines = [f"{self.snapshot_count} snapshots and {self.key_count} new keys; the longest pause of the guest:"]
         for kind, pauses_s in sorted(self.pauses_s.items()):
             bound = f"; the bound is {PAUSE_S_MAX:.0f} s" * kind.endswith("copy")
             lines.append(f"  {kind:28}{max(pauses_s):5.1f} s in {len(pauses_s)} faults{bound}")
@@ -180,7 +193,7 @@ async def test_no_flushed_block_is_lost(folder, request):
     random = Random(seed)
     faults = CALM_FAULTS + random.sample(KINDS * 17, 200 - len(CALM_FAULTS)) if FULL_SIZE else USUAL_FAULTS
     with three_hosts(folder, tls=True, apart=True) as hosts:
-        await hosts.start()
+        await hosts.start(encrypts=True)
         await hosts.all[0].create(size_bytes=DISK_BYTES)
         async with trio.open_nursery() as guests:
             run = FaultRun(hosts, Random(seed), guests)
