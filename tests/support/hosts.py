@@ -46,6 +46,7 @@ from ringstead.settings.config import NETWORK_SOCKET, RING_DISKS, ComputeConfig
 from ringstead.settings.config_file import render
 from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.drivers.replication import RING_SR
+from scheduler.libvirt.agent.volatile import VolatileFolder
 from scheduler.libvirt.calls.ring import CONTROL_SOCKET, FOLDER, ConfigureRing, RingConfig, Store
 from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.controller.hosts import Member
@@ -204,8 +205,14 @@ class TestHost:
         self.local.await_daemons()
 
     def power_cut(self) -> None:
-        """Kill its services, libvirt and all guests at once. What they wrote stays, even if it was not synced."""
+        """Kill its services, libvirt and all guests at once. What they wrote stays, even if it was not synced.
+
+        Only the VMs' folders in memory go.
+        """
         self.local.power_cut()
+        for folder in (self.folder, self.local.folder / "lib/ringstead-compute"):
+            for link in folder.glob("vms/*/volatile"):
+                VolatileFolder(link).remove()
 
     def power_on(self, *, agent: bool = True) -> None:
         """Boot the host."""
@@ -289,15 +296,18 @@ class TestHosts:
                 yield pool
                 nursery.cancel_scope.cancel()
 
-    async def configure_ring(self) -> None:
-        """Each host's local storage becomes a store. Returns once all hosts can use the ring."""
+    async def configure_ring(self, **settings: Any) -> None:
+        """Each host's local storage becomes a store. Returns once all hosts can use the ring.
+
+        `settings` are fields of RingConfig.
+        """
         pool = self.pool()
         stores = tuple(
             Store(local_sr(each.uuid), each.uuid, each.name, each.zone, self.named(each.name).config.ring_address)
             for each in (await pool.inventory(fresh=True)).hosts
         )
         for host in self.hosts:
-            await host.agent.call(ConfigureRing(RingConfig(stores)))
+            await host.agent.call(ConfigureRing(RingConfig(stores, **settings)))
         with trio.fail_after(TIMEOUT_S):
             while len((await pool.hosts.refresh()).reach.get(RING_SR, ())) < len(self.hosts):
                 await trio.sleep(0.05)

@@ -22,7 +22,6 @@ from xml.etree.ElementTree import fromstring
 import libvirt
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.secure_boot.renewal import renewed
 
 
@@ -45,8 +44,8 @@ def keep_readable(log: Path) -> None:
     log.touch(0o640)
 
 
-def create_nvram(connection: Any, probe_xml: str, nvram: Path) -> None:
-    """Give a VM its first UEFI variables. libvirt would make the file for QEMU alone, and the agent must read it. Blocks.
+def first_variables(connection: Any, probe_xml: str) -> bytes:
+    """Return a VM's first UEFI variables. libvirt would make the file for QEMU alone, and the agent must read it. Blocks.
 
     Only a domain tells which template libvirt chooses, so one without disks is created paused. `probe_xml` describes it.
     A template with keys for secure boot gets the current certificates.
@@ -63,4 +62,4 @@ def create_nvram(connection: Any, probe_xml: str, nvram: Path) -> None:
     variables = Path(template).read_bytes()
     with suppress(Refused):  # a template in another format still boots
         variables, _ = renewed(variables)
-    write_file(nvram, variables, 0o660)
+    return variables

@@ -53,7 +53,7 @@ class Host:
         """See `scheduler.libvirt.agent.access`."""
         if self.group is not None:
             os.umask(0o007)
-        self.vms = Vms(settings.folder / "vms")
+        self.vms = Vms(settings.folder / "vms", settings.load_master_keys)
         self._identity_file = settings.folder / "host.json"
         self.identity = read_record(self._identity_file, Identity) or Identity(str(uuid.uuid4()))
         if self.identity.boot != (boot := boot_id() + (settings.boot_file.read_text() if settings.boot_file else "")):

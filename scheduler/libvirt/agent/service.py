@@ -36,6 +36,7 @@ from scheduler.libvirt.agent.servers import (
     power,
     programs,
     quiescing,
+    sealing,
     snapshots,
     stalls,
     takeover,
@@ -98,6 +99,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     ring.follow_ring,
     stalls.watch_stalls,
     tpm.watch_nvram,
+    sealing.keep_sealing,
     lambda host: host.runs.keep(),
     lambda host: host.kept.run(),
 )

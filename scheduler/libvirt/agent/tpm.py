@@ -18,6 +18,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -26,12 +27,13 @@ from xml.etree.ElementTree import fromstring
 
 import trio
 
-from scheduler.drivers.hypervisor import NextHost
+from scheduler.drivers.hypervisor import NextHost, Refused
 from scheduler.libvirt.agent import tpm_launcher
 from scheduler.libvirt.agent.domain_xml import add, text_of
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.socket_folders import make_sockets_folder
 from scheduler.libvirt.agent.tpm_files import TpmFiles
+from scheduler.libvirt.agent.volatile import MEMORY
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.nvram import lost_tpm
 from scheduler.records.types import Firmware
@@ -39,6 +41,8 @@ from scheduler.records.types import Firmware
 LAUNCHER_SOCKET: Final = Path("/run/ringstead-tpm.sock")
 LAUNCH_S_MAX: Final = 60.0
 WATCH_S: Final = 0.5
+_TICK_NS_MAX: Final = 20_000_000
+"""Two writes within a tick of the kernel leave the same time, so a file that was so fresh is read once more."""
 _LIBVIRT_MIN: Final = 9_000_000
 """The first version with the `external` backend."""
 
@@ -72,7 +76,8 @@ async def create(host: Host, vm: Vm) -> None:
     files = host.vms.files(vm.server_id).tpm
     if await trio.to_thread.run_sync(files.read):
         return
-    with tempfile.TemporaryDirectory() as folder:
+    is_sealed = await trio.to_thread.run_sync(files.sealer.master_id)
+    with tempfile.TemporaryDirectory(dir=MEMORY if is_sealed else None) as folder:
         options = ("--tpm2", "--createek", "--pcr-banks", "sha256", "--config", os.devnull, "--tpmstate", folder)
         done = await trio.run_process(["swtpm_setup", *options], capture_stdout=True, capture_stderr=True, check=False)
         if done.returncode:
@@ -145,32 +150,58 @@ def _launch(files: TpmFiles, path: Path) -> None:
                 environment = {"PATH": os.environ.get("PATH", os.defpath)}
                 subprocess.run(command, stdin=other.fileno(), stdout=log, stderr=log, env=environment, check=True)
         launcher.settimeout(LAUNCH_S_MAX)
-        socket.send_fds(launcher, [tpm_launcher.READY], [folder, listener.fileno()])
+        message, descriptors = tpm_launcher.READY, [folder, listener.fileno()]
+        if key := files.key():
+            stack.callback(os.close, pipe := _pipe_with(key))
+            message, descriptors = tpm_launcher.WITH_KEY, [*descriptors, pipe]
+        socket.send_fds(launcher, [message], descriptors)
         if launcher.recv(1) != tpm_launcher.READY:
             raise ConnectionError("its launcher has ended")
 
 
-async def watch_nvram(host: Host) -> None:
-    """Sync and announce each change of TPM state or UEFI variables: libvirt has no event for it. Runs until cancelled."""
-    seen: dict[Path, tuple[int, int]] = {}
+def _pipe_with(content: bytes) -> int:
+    """Return a descriptor from which these few bytes can be read once."""
+    reading, writing = os.pipe()
+    with open(writing, "wb") as pipe:
+        pipe.write(content)
+    return reading
 
-    def poll(vms: list[Vm]) -> dict[Path, tuple[int, int]]:
+
+async def watch_nvram(host: Host) -> None:
+    """Make each change of TPM state or UEFI variables durable, and announce it. Runs until cancelled.
+
+    libvirt has no event for it.
+    """
+    seen: dict[Path, tuple[int, int, bool]] = {}
+
+    def poll(vms: list[Vm]) -> dict[Path, tuple[int, int, bool]]:
         found = {}
         for vm in vms:
             files = host.vms.files(vm.server_id)
-            for path in (files.nvram, files.tpm.working):
-                with suppress(OSError):
-                    about = path.lstat()
-                    found[path] = about.st_ino, about.st_mtime_ns
-                    if found[path] != seen.get(path):
+            for path in (files.nvram, files.rescue_nvram, files.tpm.working):
+                with suppress(OSError, Refused):
+                    about = path.stat(follow_symlinks=path != files.tpm.working)
+                    is_fresh = abs(time.time_ns() - about.st_mtime_ns) < _TICK_NS_MAX
+                    found[path] = about.st_ino, about.st_mtime_ns, is_fresh
+                    if found[path] == seen.get(path):
+                        continue
+                    if path == files.rescue_nvram:
+                        files.rescue_variables.read()
+                    else:
                         host.vms.read_nvram(vm.server_id)
         return found
 
-    while True:
-        if not (vms := [vm for vm in host.vms if vm.firmware is not Firmware.BIOS or vm.hardware.has_tpm]):
-            await host.next_change.wait()
-            continue
-        if (now := await trio.to_thread.run_sync(poll, vms)) != seen:
-            seen = now
-            host.changed()
-        await trio.sleep(WATCH_S)
+    def watched() -> list[Vm]:
+        return [vm for vm in host.vms if vm.firmware is not Firmware.BIOS or vm.hardware.has_tpm]
+
+    try:
+        while True:
+            if not (vms := watched()):
+                await host.next_change.wait()
+                continue
+            if (now := await trio.to_thread.run_sync(poll, vms)) != seen:
+                seen = now
+                host.changed()
+            await trio.sleep(WATCH_S)
+    finally:
+        poll(watched())  # the host may be shutting down, which ends the variables that are only in memory

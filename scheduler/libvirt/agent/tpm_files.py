@@ -4,16 +4,19 @@ Problem: swtpm runs as another user and replaces its file without a sync, so a p
 makes a new TPM.
 
 Idea: swtpm gets a working folder that anybody may write to, inside one that only the agent may enter. Each whole state that
-the agent finds there goes into a synced copy with a checksum.
+the agent finds there goes into a synced copy with a checksum. For a sealed VM that copy is sealed, and swtpm encrypts
+the working file with a key that is new at each start.
 
 Invariants:
 - A whole working file is never older than the copy, also after a power cut.
 - Each swtpm has a new working folder, so one that is slow to end cannot overwrite a later state.
+- A key is durable before its working folder exists, and goes after it. A missing key is an error, never a torn file.
 """
 
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import threading
 from contextlib import suppress
@@ -24,7 +27,9 @@ from typing import Final
 import structlog
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent.files import sync, write_file
+from scheduler.libvirt.agent import tpm_cipher
+from scheduler.libvirt.agent.files import Unreadable, sync, write_file
+from scheduler.libvirt.agent.sealer import Sealer, is_sealed
 from scheduler.libvirt.agent.tpm_launcher import INITIAL_NAME, STATE_NAME
 from scheduler.libvirt.nvram import TPM_BYTES_MAX, Nvram, is_whole_tpm
 
@@ -37,6 +42,7 @@ log = structlog.get_logger("scheduler.agent")
 @dataclass(frozen=True)
 class TpmFiles:
     folder: Path
+    sealer: Sealer
 
     @property
     def working(self) -> Path:
@@ -48,8 +54,32 @@ class TpmFiles:
         """The last whole state, as a packed `Nvram`."""
         return self.folder / "state"
 
+    @property
+    def key_file(self) -> Path:
+        """The key of the working file, sealed."""
+        return self.folder / "key"
+
+    def key(self) -> bytes:
+        """Return the key of the working file; empty if swtpm is to get none. Raises Refused, OSError."""
+        if not self.key_file.exists():
+            return b""
+        key = self.sealer.unseal(self.key_file.read_bytes(), self.key_file)
+        if len(key) != tpm_cipher.KEY_BYTES:
+            raise Unreadable(f"{self.key_file} is damaged; restore a backup of its server, or revert to a snapshot")
+        return key
+
+    def is_plain(self) -> bool:
+        """Whether the state lies unencrypted on the host's drive. Raises OSError."""
+        with _LOCK:
+            if self.working.parent.exists() and not self.key_file.exists():
+                return True
+            return self.copy.exists() and not is_sealed(self.copy.read_bytes())
+
     def read(self) -> bytes:
-        """The newest whole state; empty if there is none. Raises OSError if the working file cannot be read."""
+        """Return the newest whole state; empty if there is none.
+
+        Raises OSError or Refused if the working file or a key cannot be read.
+        """
         if not self.folder.exists():
             return b""
         with _LOCK:
@@ -62,51 +92,85 @@ class TpmFiles:
             return copied
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
         with open(self.working, "rb", opener=lambda path, _: os.open(path, flags)) as file:
-            if (found := file.read(TPM_BYTES_MAX + 1) or b"") == copied or not is_whole_tpm(found):
+            found = self._decrypted(file.read(TPM_BYTES_MAX + 1) or b"")
+            if found == copied or not is_whole_tpm(found):
                 return copied
             with suppress(OSError):  # the disk may be too full for the copy
                 os.fsync(file.fileno())
                 sync(self.working.parent)
-                write_file(self.copy, Nvram(tpm=found).pack(), 0o600)
+                self._write_copy(found)
             return found
 
+    def _decrypted(self, found: bytes) -> bytes:
+        if not tpm_cipher.is_encrypted(found):
+            return found
+        if key := self.key():
+            return tpm_cipher.decrypt(found, key)
+        if self.sealer.master_id():
+            raise Unreadable(f"{self.key_file} is missing; restore a backup of its server, or revert to a snapshot")
+        return b""
+
     def _read_copy(self) -> bytes:
+        """Return the copy's state; empty if it is missing or damaged. Raises Refused without the master key."""
         try:
-            return Nvram.unpack(self.copy.read_bytes()).tpm
-        except (OSError, Refused):
+            packed = self.sealer.unseal(self.copy.read_bytes(), self.copy)
+        except (OSError, Unreadable):
+            return b""
+        try:
+            return Nvram.unpack(packed).tpm
+        except Refused:
             return b""
 
+    def _write_copy(self, state: bytes) -> None:
+        write_file(self.copy, self.sealer.seal(Nvram(tpm=state).pack()), 0o600)
+
     def write(self, state: bytes) -> None:
-        """Replace the state, while the VM has no domain. Raises OSError."""
+        """Replace the state, while the VM has no domain. Raises Refused, OSError."""
         assert is_whole_tpm(state)
         with _LOCK:
             self.folder.mkdir(0o700, exist_ok=True)
             sync(self.folder.parent)
             try:
                 present = self.read()
-            except OSError:  # a restore is the remedy for that
+            except (OSError, Unreadable):  # a restore is the remedy for that
                 present = self._read_copy()
             if present:  # a crash or a full disk below must not lose it
-                write_file(self.copy, Nvram(tpm=present).pack(), 0o600)
+                self._write_copy(present)
             with suppress(FileNotFoundError):
                 shutil.rmtree(self.working.parent)
             sync(self.folder)
+            self.key_file.unlink(missing_ok=True)
             if state != present:
-                write_file(self.copy, Nvram(tpm=state).pack(), 0o600)
+                self._write_copy(state)
 
     def prepare(self) -> bool:
-        """Make a new working folder with the state. False if there is no state. Raises OSError."""
+        """Make a new working folder with the state, and its `key`. False if there is no state. Raises Refused, OSError."""
         with _LOCK:
             if not (state := self.read()):
                 return False
-            if self.working.is_file() and self.working.stat().st_size != len(state):
+            key = secrets.token_bytes(tpm_cipher.KEY_BYTES) if self.sealer.master_id() else b""
+            content = tpm_cipher.encrypt(state, key) if key else state
+            if self.working.is_file() and self.working.stat().st_size not in (len(state), len(content)):
                 log.warning("a TPM's file is torn, so its last whole state is used", file=str(self.working))
             self.write(state)
+            if key:
+                write_file(self.key_file, self.sealer.seal(key), 0o600)
             self.working.parent.mkdir()
-            (initial := self.working.with_name(INITIAL_NAME)).write_bytes(state)
+            (initial := self.working.with_name(INITIAL_NAME)).write_bytes(content)
             initial.chmod(0o644)
             self.working.parent.chmod(0o777)
             return True
+
+    def seal(self, *, is_idle: bool) -> None:
+        """Bring the files under the current master key. A plain working folder goes only if the VM has no domain."""
+        with _LOCK:
+            if self.is_plain() and (state := self.read()):
+                if is_idle:
+                    self.write(state)
+                else:
+                    self._write_copy(state)
+            self.sealer.reseal(self.copy)
+            self.sealer.reseal(self.key_file)
 
     def remove(self) -> None:
         """Delete the state. Raises OSError."""

@@ -1,7 +1,8 @@
 """A program that becomes one guest's swtpm. Its standard input is a connection from the agent.
 
 The agent sends two descriptors: the working folder, and the socket at which QEMU will connect. So swtpm needs access to no
-path of ours, and can run as a user that owns nothing. It serves that one connection, and ends with it.
+path of ours, and can run as a user that owns nothing. It serves that one connection, and ends with it. For a
+sealed VM a third descriptor follows: a pipe with the key of the state.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from typing import Final
 
 READY: Final = b"1"
 """The agent's message and the answer. It is also the version of this exchange."""
+WITH_KEY: Final = b"2"
+"""The message that comes with a key. A launcher that knows no keys starts nothing for it."""
 STATE_NAME: Final = "tpm2-00.permall"
 INITIAL_NAME: Final = "initial"
 """The agent's file with the state. swtpm reads only a file that it owns."""
@@ -24,8 +27,8 @@ _NOBODY: Final = 65534
 def main() -> None:
     """Returns only if no QEMU needs the TPM. Raises OSError."""
     agent = socket.socket(fileno=0)
-    message, descriptors, _, _ = socket.recv_fds(agent, len(READY), 2)
-    if message != READY or len(descriptors) != 2:
+    message, descriptors, _, _ = socket.recv_fds(agent, len(READY), 3)
+    if (message, len(descriptors)) not in ((READY, 2), (WITH_KEY, 3)):
         return
     # `execvp` would search too, but it imports a module that `nobody` may be unable to read.
     program = shutil.which("swtpm") or "/usr/bin/swtpm"
@@ -43,7 +46,10 @@ def main() -> None:
         qemu, _ = listener.accept()
     if qemu.recv(1, socket.MSG_PEEK):  # swtpm 0.7 would outlive a QEMU that fails before its first command
         qemu.set_inheritable(True)
-        options = ("--tpmstate", "dir=.,mode=0644", "--ctrl", f"type=unixio,clientfd={qemu.fileno()}")
+        options = ["--tpmstate", "dir=.,mode=0644", "--ctrl", f"type=unixio,clientfd={qemu.fileno()}"]
+        if message == WITH_KEY:
+            os.set_inheritable(descriptors[2], True)
+            options += ["--key", f"fd={descriptors[2]},mode=aes-256-cbc,format=binary"]
         os.execv(program, ("swtpm", "socket", "--tpm2", "--terminate", *options))
 
 

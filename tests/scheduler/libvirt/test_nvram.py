@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent.tpm_files import TpmFiles
+from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.nvram import IMPORT_BYTES_MAX, Nvram, imported_tpm, imported_variables
 from tests.support.file_crashes import Crash, crashing
 from tests.support.tpm import endorsement_key, needs_swtpm
@@ -65,7 +65,7 @@ def test_earlier_releases_read_variables_and_cannot_drop_a_tpm(disk):
 
 def test_a_torn_file_gives_way_to_the_last_whole_state(disk, tmp_path):
     """So do a pipe and a link. Without a whole copy there is no state."""
-    old, files = imported_tpm(disk), TpmFiles(tmp_path / "tpm")
+    old, files = imported_tpm(disk), VmFiles(tmp_path).tpm
     new = old[:100] + b"new" + old[103:]
     files.write(old)
     assert files.prepare()
@@ -83,7 +83,7 @@ def test_a_torn_file_gives_way_to_the_last_whole_state(disk, tmp_path):
 
 def test_a_read_error_does_not_cost_the_newest_state(disk, tmp_path):
     """The start fails, and the next one has what the guest wrote last."""
-    old, files = imported_tpm(disk), TpmFiles(tmp_path / "tpm")
+    old, files = imported_tpm(disk), VmFiles(tmp_path).tpm
     files.write(old)
     files.prepare()
     files.working.write_bytes(new := old[:100] + b"new" + old[103:])
@@ -104,7 +104,8 @@ def test_a_read_error_does_not_cost_the_newest_state(disk, tmp_path):
 def test_a_crash_leaves_the_state_from_before_or_after(disk, tmp_path_factory, steps):
     """After each start the guest changes its TPM, unseen by the agent. A removal is repeated, as its task is."""
     root, first, state = tmp_path_factory.mktemp("history"), imported_tpm(disk), b""
-    files = TpmFiles(root / "sr-tpm")
+    files = VmFiles(root / "sr-vm").tpm
+    files.folder.parent.mkdir()
     for number, (verb, crash) in enumerate(steps):
         new, is_done = first[:100] + bytes([number]) + first[101:], False
         with suppress(Crash), crashing(root, [crash]):

@@ -161,7 +161,19 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
     except OSError as error:  # one VM must not silence its host
         nvram = b""
         problem = f"host {host.name} cannot read the UEFI variables or TPM of server {vm.name}: {error.strerror}"
-    return VmReport(vm, power, overhead_bytes, nvram, guest, nvram_problem=problem)
+    except Refused as error:
+        nvram = b""
+        problem = f"host {host.name} cannot read the UEFI variables or TPM of server {vm.name}: {error}"
+    return VmReport(vm, power, overhead_bytes, nvram, guest, nvram_problem=problem, plain_files=_plain_files(host, vm))
+
+
+def _plain_files(host: Host, vm: Vm) -> tuple[str, ...]:
+    if (ring := ring_of(host)) is None or not ring.config.master_id:
+        return ()
+    try:
+        return host.vms.files(vm.server_id).plain()
+    except OSError:
+        return ("files that the host cannot read",)
 
 
 def _with_reason(host: Host, report: VmReport, srs: Sequence[SrReport]) -> VmReport:

@@ -269,6 +269,8 @@ async def disown_vm(host: Host, call: DisownVm, channel: Channel) -> None:
         domain = await host.domain(vm)
         if domain is None and await host.is_suspended(vm):
             raise WrongState(f"server {vm.name} is suspended; resume or stop it first")
+        if domain is not None and await trio.Path(host.vms.files(vm.server_id).nvram).is_symlink():
+            raise WrongState(f"the UEFI variables of server {vm.name} are sealed; stop it first")
         if domain is None or not await host.libvirt.call(domain.isPersistent):
             plain = tuple(nic for nic in vm.nics if nic.bridge != SWITCHED)  # nothing would make the others' taps
             xml = await xml_of(host, replace(vm, rescue=False, nics=plain))
@@ -289,8 +291,11 @@ def _given_away(host: Host, vm: Vm, xml: str, name: str) -> str:
     for nvram in domain.iterfind("os/nvram"):
         kept = host.settings.folder.absolute() / f"disowned-{vm.uuid}.nvram"
         kept.unlink(missing_ok=True)
-        with suppress(FileNotFoundError):  # it has never run
-            kept.hardlink_to(host.vms.files(vm.server_id).nvram)
+        files = host.vms.files(vm.server_id).variables
+        if files.is_plain():
+            kept.hardlink_to(files.path)
+        elif variables := files.read():  # none if it has never run
+            write_file(kept, variables, 0o660)
         sync(kept.parent)
         nvram.text = str(kept)
     return text_of(domain)

@@ -15,7 +15,7 @@ from scheduler.libvirt.agent import tpm
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.domain_xml import NAME_PREFIX
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.servers import holding
+from scheduler.libvirt.agent.servers import holding, sealing
 from scheduler.libvirt.agent.servers.changes import require_firmware
 from scheduler.libvirt.agent.servers.moving import source, target
 from scheduler.libvirt.agent.servers.power import cut, require_bridges
@@ -51,6 +51,7 @@ async def finish_vm(host: Host, call: FinishVm, channel: Channel) -> None:
             raise Superseded(f"server {call.server_id} was taken over by a later build, or deleted")
         for slot in vm.media:
             await holding.take(host, vm, slot.sr, slot.disk_id)
+        await sealing.arrive(host, vm)
         if vm.unfinished and vm.hardware.has_tpm:
             await tpm.create(host, vm)
         await host.vms.save(replace(vm, unfinished=False))

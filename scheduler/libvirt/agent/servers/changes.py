@@ -118,7 +118,7 @@ async def boot_from(host: Host, call: BootFrom, channel: Channel) -> None:
         if call.cd_id:
             await holding.take(host, vm, call.cd_sr, call.cd_id)
             changed = replace(changed, cd=Slot(0, call.cd_id, call.cd_sr, read_only=True))
-        await trio.Path(host.vms.files(vm.server_id).rescue_nvram).unlink(missing_ok=True)
+        await trio.to_thread.run_sync(host.vms.files(vm.server_id).rescue_variables.write, b"")
         await host.vms.save(replace(changed, cd_first=call.cd_first, rescue=call.rescue or call.cd_first))
 
 

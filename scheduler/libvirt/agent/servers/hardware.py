@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 from xml.etree.ElementTree import Element, fromstring
 
@@ -17,11 +16,11 @@ from scheduler.libvirt.agent import tpm, xen_xml
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.domain_xml import Medium, cd_element, find_disk, text_of
-from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.reports.adopted_xml import attribute
 from scheduler.libvirt.agent.servers import holding
 from scheduler.libvirt.agent.servers.power import state_of
+from scheduler.libvirt.agent.variable_files import VariableFiles
 from scheduler.libvirt.calls.hardware import InsertCd, SetHardware, UpdateCertificates
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.secure_boot.renewal import renewed
@@ -46,15 +45,15 @@ async def update_certificates(host: Host, call: UpdateCertificates, channel: Cha
         if vm.firmware is not Firmware.SECURE_BOOT:
             raise Refused(f"server {vm.name} does not use secure boot, so it needs no certificates")
         await host.require_halted(vm)
-        return await trio.to_thread.run_sync(_renew, host.vms.files(vm.server_id).nvram)
+        return await trio.to_thread.run_sync(_renew, host.vms.files(vm.server_id).variables)
 
 
-def _renew(nvram: Path) -> tuple[str, ...]:
-    if not nvram.exists():  # its first start makes the file, with the certificates
+def _renew(files: VariableFiles) -> tuple[str, ...]:
+    if not (present := files.read()):  # its first start makes the file, with the certificates
         return ()
-    variables, added = renewed(nvram.read_bytes())
+    variables, added = renewed(present)
     if added:
-        write_file(nvram, variables, 0o660)
+        files.write(variables)
     return added
 
 

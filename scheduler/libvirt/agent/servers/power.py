@@ -31,7 +31,7 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.libvirt.agent import tpm, xen, xen_xml
-from scheduler.libvirt.agent.access import create_nvram, keep_readable
+from scheduler.libvirt.agent.access import first_variables, keep_readable
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain, is_stalled
 from scheduler.libvirt.agent.cpu import CpuChoice, choose, model_features, setting_problem
@@ -42,7 +42,7 @@ from scheduler.libvirt.agent.reports.adopted_xml import description
 from scheduler.libvirt.agent.reports.report import memory_of, read_domains
 from scheduler.libvirt.agent.ring import renew_connections, ring_slots
 from scheduler.libvirt.agent.runs import is_shutting_down
-from scheduler.libvirt.agent.servers import holding, ports
+from scheduler.libvirt.agent.servers import holding, ports, sealing
 from scheduler.libvirt.agent.servers.guests import has_agent
 from scheduler.libvirt.agent.storage.base import end_copies
 from scheduler.libvirt.calls.servers import Power
@@ -215,20 +215,34 @@ async def xml_of(host: Host, vm: Vm, common: Cpu | None = None) -> str:
     )
 
 
+async def prepare_files(host: Host, vm: Vm, *, is_boot: bool = False) -> None:
+    """Make the console log and the UEFI variables ready for a domain. Call it before describing that."""
+    is_sealed, files = await sealing.seal(host, vm), host.vms.files(vm.server_id)
+    if not (is_sealed or is_boot):
+        return
+    await trio.to_thread.run_sync(keep_readable, files.console_log)
+    if vm.firmware is Firmware.BIOS:
+        return
+    variables = files.rescue_variables if vm.rescue else files.variables
+    # libvirt would make the file for QEMU alone, without the current certificates, and on the drive.
+    must_be_readable = host.group is not None and (await host.machine()).qemu_ids is not None
+    is_ours_to_make = is_sealed or must_be_readable or vm.firmware is Firmware.SECURE_BOOT
+    if is_ours_to_make and not await trio.to_thread.run_sync(variables.exist):
+        probe = firmware_probe_xml(vm, await _platform(host, vm, None), str(uuid.uuid4()))
+        first = await host.libvirt.call(first_variables, host.libvirt.connection, probe)
+        await trio.to_thread.run_sync(variables.write, first)
+    if is_sealed:
+        await trio.to_thread.run_sync(variables.open, host.group)
+
+
 async def _start(host: Host, vm: Vm, common: Cpu | None) -> None:
     await require_room(host, vm)
     host.guests.pop(vm.server_id, None)  # no report may show the CPU of an earlier run
     if (await host.machine()).is_xen:
         await xen.start(host, await xml_of(host, vm))
         return
-    xml, platform = await xml_of(host, vm, common), await _platform(host, vm, None)
-    await trio.to_thread.run_sync(keep_readable, platform.files.console_log)
-    nvram = platform.files.rescue_nvram if vm.rescue else platform.files.nvram
-    # libvirt would make the file for QEMU alone, and without the current certificates.
-    must_be_readable = platform.qemu_ids is not None and vm.firmware is not Firmware.BIOS
-    if (must_be_readable or vm.firmware is Firmware.SECURE_BOOT) and not await trio.Path(nvram).exists():
-        probe = firmware_probe_xml(vm, platform, str(uuid.uuid4()))
-        await host.libvirt.call(create_nvram, host.libvirt.connection, probe, nvram)
+    await prepare_files(host, vm, is_boot=True)
+    xml = await xml_of(host, vm, common)
     xml = with_mtus(xml, await ports.plug_domain(host, vm, xml))
     async with tpm.attached(host, vm, xml) as xml:
         try:
@@ -312,6 +326,7 @@ async def _resume(host: Host, vm: Vm, common: Cpu | None) -> None:
         await cut(host, vm)
         await _start(host, vm, common)
         return
+    await prepare_files(host, vm)
     xml = relocated(saved, vm, files, await holding.media(host, vm))
     await ports.plug_domain(host, vm, xml)
     async with tpm.attached(host, vm, xml) as xml:

@@ -25,6 +25,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.reports.report import read_domains
 from scheduler.libvirt.agent.ring import ring_of, ring_slots
+from scheduler.libvirt.agent.servers import sealing
 from scheduler.libvirt.agent.servers.changes import require_firmware
 from scheduler.libvirt.agent.servers.power import cut, require_bridges
 from scheduler.libvirt.agent.storage.base import evict
@@ -111,6 +112,7 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
         await cut(host, vm)  # memory that was saved here before does not fit the disks any more
         files = host.vms.files(vm.server_id)
         await trio.to_thread.run_sync(partial(files.folder.mkdir, FOLDER_MODE, exist_ok=True))
+        await sealing.arrive(host, vm)
         if present is None or not call.is_home:
             await trio.to_thread.run_sync(files.write_nvram, call.nvram)
         await host.vms.save(vm)

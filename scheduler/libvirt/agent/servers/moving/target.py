@@ -24,11 +24,11 @@ from scheduler.libvirt.agent.domain_xml import relocated, text_of
 from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
-from scheduler.libvirt.agent.servers import holding, ports
+from scheduler.libvirt.agent.servers import holding, ports, sealing
 from scheduler.libvirt.agent.servers.changes import require_firmware
 from scheduler.libvirt.agent.servers.moving.disks import copy_disks, take_disks, take_ring_disks
 from scheduler.libvirt.agent.servers.moving.tunnels import sockets_folder
-from scheduler.libvirt.agent.servers.power import cut, require_bridges, require_room, state_of
+from scheduler.libvirt.agent.servers.power import cut, prepare_files, require_bridges, require_room, state_of
 from scheduler.libvirt.agent.servers.snapshots import NVRAM_BYTES_MAX, nvram_bytes
 from scheduler.libvirt.agent.socket_folders import make_sockets_folder
 from scheduler.libvirt.agent.vms import checked_id
@@ -128,9 +128,10 @@ async def prepare_target(host: Host, call: PrepareTarget, channel: Channel) -> P
             raise MigrationFailed("the move has ended already")
         if host.vms.find(vm.server_id) is not None:
             raise TryAgain(f"host {host.name} still has an earlier copy of server {vm.name}")
+        files = host.vms.files(vm.server_id)
+        await sealing.arrive(host, vm)
         await host.vms.save(vm)
         host.changed()
-        files = host.vms.files(vm.server_id)
         await trio.to_thread.run_sync(files.write_nvram, call.nvram)
         if move.power is PowerState.SUSPENDED:
             await _receive_memory(files.memory, channel)
@@ -142,6 +143,7 @@ async def prepare_target(host: Host, call: PrepareTarget, channel: Channel) -> P
         for slot in vm.media:
             disk = await host.disk(slot.sr, slot.disk_id)
             media[slot.disk_id] = await holding.described(host, vm, disk)
+        await prepare_files(host, vm)
         await trio.Path(files.console_log).touch(0o640)
         folder = await make_sockets_folder(host, sockets_folder(host, move))
         xml = await tpm.attach(host, vm, relocated(call.domain, vm, files, media), folder)

@@ -1,0 +1,193 @@
+"""The files of a sealed VM, with states that swtpm has written."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+
+from scheduler.libvirt.agent.files import Unreadable
+from scheduler.libvirt.agent.sealer import Keyring, Sealer
+from scheduler.libvirt.agent.tpm_launcher import INITIAL_NAME, STATE_NAME
+from scheduler.libvirt.agent.vms import VmFiles, Vms
+from scheduler.libvirt.master_keys import KeyMissing
+from scheduler.libvirt.model import Vm, VmSnapshot
+from scheduler.libvirt.nvram import Nvram
+from tests.support.file_crashes import Crash, crashing
+from tests.support.planted import files_with
+from tests.support.tpm import endorsement_key, needs_swtpm, set_owner_password
+
+pytestmark = needs_swtpm
+
+MASTERS = {"first": bytes(range(32)), "second": bytes(range(32, 64))}
+TEXT = b"a text that the guest has stored"
+VM = Vm("s1", "owner", "uuid", "s1", 1, 1 << 20, 1)
+
+
+@pytest.fixture(scope="module")
+def state(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("tpm")
+    subprocess.run(["swtpm_setup", "--tpm2", "--createek", "--tpmstate", folder], check=True)
+    return (folder / STATE_NAME).read_bytes()
+
+
+@pytest.fixture
+def new_files(tmp_path):
+    made = []
+
+    def make() -> VmFiles:
+        made.append(files := VmFiles(tmp_path / f"sr-{len(made)}", Keyring(lambda: MASTERS)))
+        files.folder.mkdir()
+        return files
+
+    yield make
+    for files in made:
+        files.volatile.remove()
+
+
+def start(files: VmFiles) -> None:
+    """Do what the agent and the launcher do before a domain exists."""
+    if files.sealer.master_id():
+        files.seal(is_idle=True)
+        files.variables.open(None)
+    if files.tpm.prepare():
+        shutil.copyfile(files.tpm.working.with_name(INITIAL_NAME), files.tpm.working)
+
+
+def sealed(files: VmFiles, nvram: Nvram) -> VmFiles:
+    files.sealer.begin("first")
+    files.write_nvram(nvram.pack())
+    start(files)
+    return files
+
+
+def test_any_damage_of_a_sealed_value_is_noticed(new_files):
+    """Each byte is changed in turn, and the value is cut at each length."""
+    files = new_files()
+    files.sealer.begin("first")
+    stored = files.sealer.seal(TEXT)
+    assert TEXT not in stored
+    assert files.sealer.unseal(stored, files.record) == TEXT
+    for place in range(8, len(stored)):
+        for wrong in (stored[:place], stored[:place] + bytes([stored[place] ^ 1]) + stored[place + 1 :]):
+            with pytest.raises((Unreadable, KeyMissing)):
+                files.sealer.unseal(wrong, files.record)
+
+
+def test_a_host_without_the_master_key_does_not_begin_to_seal(tmp_path):
+    """Its servers' files stay usable."""
+    with pytest.raises(KeyMissing):
+        (sealer := Sealer(tmp_path / "master-id")).begin("first")
+    assert sealer.seal(TEXT) == TEXT
+
+
+@pytest.mark.medium
+def test_swtpm_and_the_agent_read_what_the_other_has_encrypted(new_files, state):
+    """The change is durable without the agent, and travels as a plain state that any swtpm opens."""
+    files = sealed(new_files(), Nvram(tpm=state))
+    set_owner_password(files.tpm.working.parent, TEXT, files.tpm.key())
+    assert TEXT in (changed := files.tpm.read())
+    assert endorsement_key(changed) == endorsement_key(state)
+    assert (files_with(TEXT, files.folder), files.plain()) == ([], ())
+    whole = files.tpm.working.read_bytes()
+    for torn in (b"", whole[:-1], whole[:512].ljust(len(whole), b"\0")):
+        files.tpm.working.write_bytes(torn)
+        assert files.tpm.read() == changed
+
+
+def test_a_missing_key_never_gives_an_older_state(new_files, state):
+    """Reads and starts fail until the key is back, or a state is restored."""
+    files = sealed(new_files(), Nvram(TEXT, state))
+    for use in (VmFiles(files.folder).tpm.prepare, lambda: VmFiles(files.folder).tpm.write(state)):
+        with pytest.raises(KeyMissing):
+            use()
+    files.tpm.key_file.write_bytes(files.tpm.key_file.read_bytes()[:-1])
+    with pytest.raises(Unreadable, match="key is damaged"):
+        files.tpm.prepare()
+    files.tpm.key_file.unlink()
+    with pytest.raises(Unreadable, match="key is missing"):
+        files.tpm.prepare()
+    files.tpm.write(state)
+    assert (files.tpm.prepare(), files.tpm.read()) == (True, state)
+
+
+def test_variables_outlast_a_reboot_once_they_were_read(new_files):
+    """Before that they outlast the agent, a full disk and another start."""
+    files = sealed(new_files(), Nvram(b"old"))
+    files.nvram.write_bytes(TEXT)
+    with mock.patch.object(os, "fsync", side_effect=OSError(errno.ENOSPC, "full")):
+        assert files.variables.read() == TEXT
+    start(files)
+    assert files.variables.read() == TEXT
+    files.volatile.remove()
+    assert files.variables.read() == TEXT
+    start(files)
+    assert files.nvram.read_bytes() == TEXT
+    assert files_with(TEXT, files.folder) == []
+
+
+def test_damaged_variables_are_not_replaced_by_fresh_ones(new_files):
+    """The start fails, and a restore repairs them."""
+    files = sealed(new_files(), Nvram(TEXT))
+    files.volatile.remove()
+    files.variables.copy.write_bytes(bytes(200))
+    assert files.variables.exist()
+    with pytest.raises(Unreadable, match="damaged"):
+        start(files)
+    files.write_nvram(Nvram(TEXT).pack())
+    assert files.variables.read() == TEXT
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("reboots", [False, True])
+def test_a_conversion_loses_nothing_at_any_crash(new_files, tmp_path, state, reboots):
+    """The guest's last changes are only in the plain files that QEMU and swtpm have written."""
+    changed = state[:100] + TEXT + state[100 + len(TEXT) :]
+    for steps in itertools.count():
+        files, is_done = new_files(), False
+        files.write_nvram(Nvram(b"old", state).pack())
+        start(files)
+        for path, content in ((files.nvram, TEXT), (files.tpm.working, changed), (files.console_log, TEXT)):
+            path.write_bytes(content)
+        assert files.plain() == ("UEFI variables", "TPM state", "console log")
+        with suppress(Crash), crashing(tmp_path, [steps]):
+            files.sealer.begin("first")
+            start(files)
+            is_done = True
+        if reboots:
+            files.volatile.remove()
+        files.sealer.begin("first")
+        start(files)
+        assert (files.nvram.read_bytes(), files.tpm.read()) == (TEXT, changed)
+        assert reboots or files.console_log.read_bytes() == TEXT
+        assert (files_with(TEXT, files.folder), files.plain()) == ([], ())
+        if is_done:
+            break
+    assert steps > 20
+
+
+async def test_a_running_guest_and_its_snapshots_follow_the_master_key(tmp_path, state):
+    """Afterwards the first key is not needed. Deleting the VM frees its memory."""
+    vms, packed = Vms(tmp_path, lambda: MASTERS), Nvram(TEXT, state).pack()
+    vm = await vms.save(replace(VM, snapshots=(VmSnapshot("a", "b", "c", nvram=packed),)))
+    files = vms.files("s1")
+    assert files_with(TEXT, tmp_path) == [files.record]
+    sealed(files, Nvram(TEXT, state))
+    for master_id in MASTERS:
+        files.sealer.begin(master_id)
+        await vms.seal("s1", is_idle=False)
+        assert files_with(TEXT, tmp_path) == []
+    memory = files.volatile.link.resolve()
+    restarted = Vms(tmp_path, lambda: {"second": MASTERS["second"]})
+    assert (restarted.get("s1"), restarted.read_nvram("s1")) == (vm, packed)
+    with pytest.raises(KeyMissing):
+        Vms(tmp_path)
+    await restarted.remove("s1")
+    assert not memory.exists()

@@ -1,0 +1,58 @@
+"""Searches files for a planted text, as somebody would who has the drive and no key."""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+import zlib
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+_BASE64 = re.compile(rb"(?<![A-Za-z0-9+/])(?:VFBNMX|eA)[A-Za-z0-9+/]{16,}")
+"""The start of a packed `Nvram`, with and without a TPM."""
+_BASE85 = re.compile(rb'"nvram": "([^"]+)"')
+"""How a record has bytes."""
+_ZLIB = re.compile(rb"\x78[\x01\x5e\x9c\xda]")
+_STREAM_BYTES_MAX = 1 << 20
+
+
+def files_with(text: bytes, *folders: Path) -> list[Path]:
+    """List the regular files that have the text: plain, in hex, compressed, or in an encoded `Nvram`. Links are skipped."""
+    paths = (Path(parent, name) for folder in folders for parent, _, names in os.walk(folder) for name in names)
+    return sorted(path for path in paths if _has(path, text))
+
+
+def _has(path: Path, text: bytes) -> bool:
+    with suppress(FileNotFoundError):  # a service has replaced it
+        if path.is_symlink() or not path.is_file() or not path.stat().st_size:
+            return False
+        with path.open("rb") as file:
+            return any(
+                text in form or text.hex().encode() in form for data in _extents(file.fileno()) for form in _forms(data)
+            )
+    return False
+
+
+def _extents(descriptor: int) -> Iterator[bytes]:
+    """Yield what a file has between its holes."""
+    end = 0
+    while True:
+        try:
+            start = os.lseek(descriptor, end, os.SEEK_DATA)
+        except OSError:
+            return
+        end = os.lseek(descriptor, start, os.SEEK_HOLE)
+        yield os.pread(descriptor, end - start, start)
+
+
+def _forms(data: bytes) -> Iterator[bytes]:
+    decoded = [base64.b64decode(found[: len(found) // 4 * 4]) for found in _BASE64.findall(data)]
+    decoded += map(base64.b85decode, _BASE85.findall(data))
+    for form in (data, *decoded):
+        yield form
+        for found in _ZLIB.finditer(form):
+            with suppress(zlib.error):
+                stream = memoryview(form)[found.start() : found.start() + _STREAM_BYTES_MAX]
+                yield zlib.decompressobj().decompress(stream, _STREAM_BYTES_MAX)
