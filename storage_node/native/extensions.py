@@ -29,6 +29,7 @@ NAMES: Final = (
     "proxy.http._head",
     "proxy.http._responses",
     "proxy.s3.signature._sigv4",
+    "scheduler.libvirt.ring_disks._batch_io",
     "storage_node.device.files._record",
     "storage_node.wire._codec",
     "storage_node.wire._frames",

@@ -5,7 +5,9 @@ Invariant tested: with the extension and without it, the result or the error is 
 
 from __future__ import annotations
 
+import os
 import struct
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import ModuleType
@@ -18,6 +20,7 @@ from proxy.http.limits import HttpLimits
 from proxy.http.message import Response
 from proxy.s3.errors import S3Error
 from proxy.s3.signature import sigv4
+from scheduler.libvirt.ring_disks import batch_io
 from storage_node.device.files import record
 from storage_node.wire import codec, frames
 from storage_node.wire.operations import (
@@ -36,6 +39,7 @@ from storage_node.wire.operations import (
 REFUSALS = (head.HttpError, responses.HeaderInjection, S3Error, frames.ProtocolError)
 LIMITS = HttpLimits(request_line_bytes_max=1000, header_bytes_max=900, header_count_max=14, body_bytes_max=10**12)
 KINDS = list(codec.ROUTES)
+_SCRATCH_FILE = os.open(tempfile.gettempdir(), os.O_TMPFILE | os.O_RDWR, 0o600)
 
 
 @contextmanager
@@ -117,6 +121,16 @@ def pack_record(data: bytes) -> object:
     return record.encode(*numbers[:5], parts[5], *numbers[6:10], *parts[10:13])
 
 
+def write_and_read(data: bytes) -> object:
+    """`data` is pieces separated by "|". A piece begins with its offset in a file; from 0xF0 on, in a closed one."""
+    os.ftruncate(_SCRATCH_FILE, 0)
+    pieces = [piece for piece in data.split(b"|") if piece]
+    writes = [(_SCRATCH_FILE if piece[0] < 0xF0 else -1, piece[0], memoryview(piece)[1:]) for piece in pieces]
+    count = batch_io.write_all(list(writes))
+    reads = [(descriptor, offset, len(body) + 1) for descriptor, offset, body in writes]
+    return count, batch_io.read_all(reads), os.pread(_SCRATCH_FILE, len(data) + 256, 0)
+
+
 class Target(NamedTuple):
     module: ModuleType
     run: Callable[[bytes], object]
@@ -160,6 +174,7 @@ TARGETS = {
     "records": Target(
         record, pack_record, [b"the seed|offs|dura|k|f|0123456789abcdef|time one|time two|size|extra|k|me|data"]
     ),
+    "files": Target(batch_io, write_and_read, [b"\x00one|\x02two|\x01|\x20three"]),
     "encoding": Target(codec, encode, [codec.pack(each) for each in _OPERATIONS]),
 }
 WORDS = [

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import errno
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import Final
@@ -100,6 +100,25 @@ class CheckedFiles:
         if actual != stored:
             self._require_intact(file, offset, length, actual, stored)
         return data[skipped : skipped + length]
+
+    def read_blocks(self, file: int, ranges: Sequence[tuple[int, int]]) -> list[bytes]:
+        """Read ranges of whole blocks, by offset and length. Return the first ones that match their checksums.
+
+        `read` tells the rest. It needs `is_on`, and raises nothing.
+        """
+        size = self._size
+        name = file_name(file)
+        sums = sums_name(file)
+        reads: list[tuple[str, int, int]] = []
+        for offset, length in ranges:
+            reads += (name, offset, length), (sums, offset // size * SUM_BYTES, length // size * SUM_BYTES)
+        found = self._files.read_many(reads)
+        verified = []
+        for data, stored in zip(found[::2], found[1::2], strict=False):
+            if sums_of(data, size) != stored:
+                break
+            verified.append(data)
+        return verified
 
     def _require_intact(self, file: int, offset: int, length: int, actual: bytes, stored: bytes) -> None:
         """Raise EBADMSG if a range touches a block that differs from its stored checksum, or a sector marked as lost."""
@@ -192,6 +211,19 @@ class CheckedFiles:
             self.write(file, low, view[low - offset : high - offset])
         are_intact = [self._patch(file, start, end, view[start - offset : end - offset]) for start, end in edges]
         return all(are_intact)
+
+    def write_blocks(self, file: int, blocks: Sequence[tuple[int, Buffer]]) -> int:
+        """Write whole blocks at their offsets, each followed by its checksums. Return how many of these writes are done.
+
+        The next one may have been made in part, so `write` must repeat it. It needs `is_on`, and raises nothing.
+        """
+        size = self._size
+        name = file_name(file)
+        sums = sums_name(file)
+        writes: list[tuple[str, int, Buffer]] = []
+        for offset, data in blocks:
+            writes += (name, offset, data), (sums, offset // size * SUM_BYTES, sums_of(data, size))
+        return self._files.write_many(writes) // 2
 
     def zero(self, file: int, offset: int, length: int) -> bool:
         """Make a range read as zeros that take no space. False if a block that it covers in part has damaged sectors."""

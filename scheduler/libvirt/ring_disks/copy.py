@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import errno
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from random import Random
@@ -60,6 +60,7 @@ class Copy:
         self.files = files
         self._context = context
         self._geometry = context.geometry
+        self.grain_bytes = context.geometry.grain_bytes
         self.lock = threading.Lock()
         self.session: object | None = None
         """The connection that has the promise."""
@@ -342,6 +343,29 @@ class Copy:
         length = len(data)
         if not self._context.room.take(length + self._geometry.grain_bytes):
             self._require_reserve(file, offset, length)
+        return self._write_booked(file, offset, data, tag)
+
+    def write_blocks(self, file: int, requests: Sequence[Request]) -> Iterator[int]:
+        """Apply writes of whole blocks as `write` does, but together. Yield how many more are done, until all are.
+
+        The copy must keep checksums.
+        """
+        booked_bytes = sum([request[3] for request in requests]) + len(requests) * self._geometry.grain_bytes
+        write = self.write
+        count = 0
+        if self._context.room.take(booked_bytes):
+            write = self._write_booked
+            count = self.layers.write_blocks(file, [(request[2], request[5]) for request in requests])
+            for _, _, offset, length, tag, _ in requests[:count]:
+                self._stamp(file, self._keys(file, offset, length), tag)
+            yield count
+        for _, _, offset, _, tag, data in requests[count:]:
+            write(file, offset, data, tag)
+            yield 1
+
+    def _write_booked(self, file: int, offset: int, data: Buffer, tag: int) -> bool:
+        """Do the work of `write`, once there is room."""
+        length = len(data)
         self._stamp(file, self._keys(file, offset, length), tag)
         try:
             return self.layers.write(file, offset, data)

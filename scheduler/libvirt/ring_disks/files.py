@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
@@ -18,12 +19,23 @@ class Files(Protocol):
         """Return a range of a file. Holes, a missing file and what lies beyond the end read as zeros."""
         ...
 
+    def read_many(self, reads: Sequence[tuple[str, int, int]]) -> list[bytes]:
+        """Return the first of these ranges, as many as can be read at once. `read` tells the rest. Raises nothing."""
+        ...
+
     def prefetch(self, name: str, offset: int, length: int) -> None:
         """Begin to read in the background. Raises nothing."""
         ...
 
     def write(self, name: str, offset: int, data: Buffer) -> None:
         """Write data at an offset, without a sync. It creates the file, even for no data."""
+        ...
+
+    def write_many(self, writes: Sequence[tuple[str, int, Buffer]]) -> int:
+        """Make the first of these small writes, in order, and return how many. Raises nothing.
+
+        The next one may have been made in part. Repeat it with `write`, which tells the error if there is one.
+        """
         ...
 
     def zero(self, name: str, offset: int, length: int) -> None:

@@ -21,6 +21,7 @@ import os
 import re
 import shutil
 import threading
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,7 +31,7 @@ from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.calls.ring import FOLDER
-from scheduler.libvirt.ring_disks import header, loading, stamps
+from scheduler.libvirt.ring_disks import batch_io, header, loading, stamps
 from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX, file_number
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
 from storage_node.linux import read_cached
@@ -48,6 +49,9 @@ _EAGER_BYTES: Final = 256 << 10
 """Writes of this size go to the device at once, so that it works while the next ones arrive."""
 _FEW_WRITES: Final = 4
 """So do writes of a guest that flushes after so few, as a database does."""
+_PIECE_BYTES: Final = 64 << 10
+"""Linux caches a write in folios of its size. A later small write, and its sync, take time for each block of the folio."""
+_NOT_OPEN: Final = -1
 _SAMPLE_EVERY: Final = 16
 _COLD_FOR: Final = 1024
 """After one sample was not in the page cache, so many reads are prefetched."""
@@ -69,6 +73,14 @@ def _is_cached(descriptor: int, offset: int) -> bool:
     except OSError:
         return False
     return True
+
+
+def _write_pieces(descriptor: int, offset: int, data: Buffer) -> int:
+    """Write data in pieces until one fails, and return the bytes of those before it. Raises nothing."""
+    view = memoryview(data)
+    starts = range(0, len(view), _PIECE_BYTES)
+    count = batch_io.write_all([(descriptor, offset + at, view[at : at + _PIECE_BYTES]) for at in starts])
+    return min(count * _PIECE_BYTES, len(view))
 
 
 def _replaced() -> OSError:
@@ -177,6 +189,11 @@ class CopyFiles:
             data += more
         return data.ljust(length, b"\0")
 
+    def read_many(self, reads: Sequence[tuple[str, int, int]]) -> list[bytes]:
+        """Return the first ranges that lie within open files; see `Files.read_many`."""
+        descriptors = self._descriptors
+        return batch_io.read_all([(descriptors.get(name, _NOT_OPEN), offset, length) for name, offset, length in reads])
+
     def prefetch(self, name: str, offset: int, length: int) -> None:
         """Have the kernel begin to read a range. While samples show that the data is cached, it saves the system call."""
         self._prefetch_count += 1
@@ -194,7 +211,11 @@ class CopyFiles:
     def write(self, name: str, offset: int, data: Buffer) -> None:
         """Write to the page cache. Start the device at once for a large write, or if a flush is likely to follow soon."""
         descriptor = self._descriptors.get(name) or self._create(name)
-        done = os.pwrite(descriptor, data, offset)
+        done = (
+            os.pwrite(descriptor, data, offset)
+            if len(data) <= _PIECE_BYTES
+            else _write_pieces(descriptor, offset, data)
+        )
         while done < len(data):
             done += os.pwrite(descriptor, memoryview(data)[done:], offset + done)
         if name.endswith(SUMS_SUFFIX):  # a flush does not wait for checksums
@@ -203,6 +224,15 @@ class CopyFiles:
         expects_flush = self._syncs_often and self._write_count <= _FEW_WRITES
         if done >= _EAGER_BYTES or (done and expects_flush):
             _libc.sync_file_range(descriptor, offset, done, _START_WRITING)
+
+    def write_many(self, writes: Sequence[tuple[str, int, Buffer]]) -> int:
+        """Write to the page cache of open files; see `Files.write_many`. It leaves to `write` what a flush may follow."""
+        if self._syncs_often and self._write_count + len(writes) <= 2 * _FEW_WRITES:
+            return 0
+        descriptors = self._descriptors
+        count = batch_io.write_all([(descriptors.get(name, _NOT_OPEN), offset, data) for name, offset, data in writes])
+        self._write_count += count // 2  # every other one has checksums
+        return count
 
     def zero(self, name: str, offset: int, length: int) -> None:
         """Punch a hole into a file. Where the file system cannot make holes, zeros are written."""

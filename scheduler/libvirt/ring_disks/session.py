@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from functools import partial
+from itertools import groupby
 
 from scheduler.libvirt.ring_disks import messages
 from scheduler.libvirt.ring_disks.checked_files import file_name
@@ -35,6 +37,9 @@ _DONE = REPLY.pack(OK, 0)
 _QUERIES = frozenset(
     (READ, messages.EXTENTS, messages.DIGESTS, messages.CHECK, messages.SUMS, messages.UNCHECKED, messages.STAMPS)
 )
+_RUN_REQUEST_BYTES_MAX = 64 << 10
+_RUN_LENGTH_MAX = 128
+"""Each request takes two of the 256 system calls that the extension of batch_io.py makes at once."""
 _LOCK_S_MAX = 10.0
 """So that elections leave no threads behind on a disk that hangs."""
 
@@ -154,11 +159,35 @@ class Session:
                 for kind, file, offset, length, _, _ in requests[1:]:
                     if kind == READ:  # so that the device works on all of them at once
                         copy.files.prefetch(file_name(file), offset, length)
-                for request in requests:
-                    self._apply(copy, *request)
+                if len(requests) > 1 and copy.layers.is_on:
+                    self._apply_in_runs(copy, requests)
+                else:
+                    for request in requests:
+                        self._apply(copy, *request)
             except OSError as error:
                 return self._reply(FAILED, copy.fail(error).encode())
         return True
+
+    def _apply_in_runs(self, copy: Copy, requests: list[Request]) -> None:
+        """Apply requests in order, each run of small reads or writes of one file together. Raises as `_apply` does."""
+        for key, group in groupby(requests, partial(_run_key, copy.grain_bytes)):
+            run = list(group)
+            for start in range(0, len(run), _RUN_LENGTH_MAX):
+                part = run[start : start + _RUN_LENGTH_MAX]
+                done_count = 0 if key is None else self._apply_run(copy, *key, part)
+                for request in part[done_count:]:
+                    self._apply(copy, *request)
+
+    def _apply_run(self, copy: Copy, kind: int, file: int, run: list[Request]) -> int:
+        """Apply the first requests of a run together, and queue their replies. Return how many those are."""
+        if kind == WRITE:
+            for count in copy.write_blocks(file, run):
+                self._replies.append(_DONE * count)
+            return len(run)
+        found = copy.layers.read_blocks(file, [(request[2], request[3]) for request in run])
+        for data in found:
+            self._replies += REPLY.pack(OK, len(data)), data
+        return len(found)
 
     def _apply(self, copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:
         """Apply one request to the copy, and queue its reply. Raises OSError if the copy must fail."""
@@ -178,6 +207,14 @@ class Session:
         else:
             _change(copy, kind, file, offset, length, tag, body)
             self._replies.append(_DONE)
+
+
+def _run_key(grain_bytes: int, request: Request) -> tuple[int, int] | None:
+    """Return the kind and the file of a small read or write of whole blocks, and None for any other request."""
+    kind, file, offset, length, _, _ = request
+    is_small = 0 < length <= _RUN_REQUEST_BYTES_MAX
+    is_aligned = offset % grain_bytes == 0 and length % grain_bytes == 0
+    return (kind, file) if kind in (WRITE, READ) and is_small and is_aligned else None
 
 
 def _change(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:

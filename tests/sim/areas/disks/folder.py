@@ -6,7 +6,8 @@ A path is looked up anew in each call. Open files keep leading to their folder, 
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from scheduler.libvirt.ring_disks import header, stamps
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
@@ -115,6 +116,20 @@ class SimFiles:
         start = offset % SECTOR_BYTES
         cached = file.cached
         return b"".join([cached.get(sector, ZEROS) for sector in sectors])[start : start + length]
+
+    def read_many(self, reads: Sequence[tuple[str, int, int]]) -> list[bytes]:
+        results: list[bytes] = []
+        with suppress(OSError):
+            results.extend(self.read(*read) for read in reads)
+        return results
+
+    def write_many(self, writes: Sequence[tuple[str, int, Buffer]]) -> int:
+        count = 0
+        with suppress(OSError):
+            for write in writes:
+                self.write(*write)
+                count += 1
+        return count
 
     def prefetch(self, name: str, offset: int, length: int) -> None:
         pass
