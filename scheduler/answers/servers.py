@@ -51,6 +51,8 @@ class ServerDetails:
     """Why it stays on its lost host."""
     machine_type: str = field(default="", compare=False, kw_only=True)
     """See `VmFacts.machine_type`. Only `ShowServer` has it."""
+    plain_parts: tuple[str, ...] = field(default=(), compare=False, kw_only=True)
+    """What is not encrypted although one of its disks is, in words. Only `ShowServer` has it."""
     outdated_secure_boot: bool = field(default=False, compare=False, kw_only=True)
     """Whether it lacks certificates that `UpdateSecureBoot` would add. Only `ShowServer` has it."""
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from scheduler.drivers.replication import RingSettings
+from scheduler.drivers.replication import RING_SR, RingSettings
 from scheduler.pools.safety.disks import DiskSafety
+from scheduler.pools.safety.encryption import Encrypted
 from scheduler.records.types import SnapshotRecord, TaskRecord, VolumeRecord
 from scheduler.records.volume.backup_notes import BackupNotesRecord
 from scheduler.records.volume.backups import BackupRecord, ScheduleRecord, SourceKind
@@ -24,6 +25,19 @@ class VolumeDetails:
     task: TaskRecord | None
     safety: DiskSafety | None = field(default=None, compare=False)
     """`ListVolumes` and `ShowVolume` have it, once the volume has a disk."""
+    plain_snapshot_ids: tuple[str, ...] = field(default=(), compare=False)
+    """The snapshots of an encrypted volume that are not encrypted. The same two requests have it."""
+    plain_parts: tuple[str, ...] = field(default=(), compare=False)
+    """What is not encrypted although the volume is, in words. Only `ShowVolume` has it."""
+
+    @property
+    def is_encrypted(self) -> bool | None:
+        """Whether all its data is encrypted. None if it is on the ring, and no report of it is known."""
+        if self.record.sr_id != RING_SR:
+            return False
+        if self.safety is None or self.safety.encrypted is Encrypted.UNKNOWN:
+            return None
+        return self.safety.encrypted is Encrypted.YES
 
 
 @dataclass(frozen=True, slots=True)

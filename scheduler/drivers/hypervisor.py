@@ -230,6 +230,11 @@ class DiskFacts:
         """The stores of its present copies, for a disk that is to lie beside it."""
         return tuple(copy.sr for copy in self.replication.copies) if self.replication else ()
 
+    @property
+    def has_key(self) -> bool:
+        """Whether what is written to it is encrypted."""
+        return self.replication is not None and self.replication.encryption is not None
+
 
 @dataclass(frozen=True, slots=True)
 class AttachedDisk:
@@ -290,6 +295,8 @@ class VmFacts:
     """Why its host has paused it, or cannot start it. One that is paused like this counts as running."""
     ending: Ending = field(default=Ending.UNKNOWN, compare=False)
     """Why it is halted."""
+    plain_files: tuple[str, ...] = field(default=(), compare=False, kw_only=True)
+    """What its host keeps of the guest unencrypted beside its disks, in words, such as "TPM state"."""
     machine_type: str = field(default="", compare=False)
     """QEMU's. Empty on Xen, and for an adopted VM that has its own devices."""
     import_state: str = ""

@@ -452,6 +452,7 @@ class View:
             else to_boot(vm, self.hosts[placed.host].report.host.machine_types),
             stall=self._explained(report.stall, vm) if self.is_live(placed.host) else None,
             ending=report.ending,
+            plain_files=report.plain_files,
             import_state=vm.import_state,
             cpu=report.guest.cpu if is_up else None,
         )

@@ -8,6 +8,7 @@ from scheduler.requests.base import AnswerJson, InProject, Request
 
 if TYPE_CHECKING:
     from scheduler.answers.storage import RingUpkeep
+    from scheduler.lifecycle.ring_upkeep.conversions import ConversionProgress, Conversions
     from scheduler.lifecycle.ring_upkeep.lost_sectors import SectorRepair
     from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery
 
@@ -51,3 +52,28 @@ class RecoverRingDisks(InProject["tuple[DiskRecovery, ...]"], action="storage.re
 
     is_server: bool = False
     accepted: tuple[DiskRecovery, ...] = ()
+
+
+class EncryptServer(InProject["Conversions"], action="server.encrypt"):
+    """Begin to encrypt a server's own disks and its volumes, with their snapshots. Only operators may ask for `new_key`."""
+
+    new_key: bool = False
+
+
+class EncryptVolume(InProject["Conversions"], action="volume.encrypt"):
+    """Begin to encrypt a volume with its snapshots. Only operators may ask for `new_key`."""
+
+    new_key: bool = False
+
+
+class EncryptAllDisks(Request["Conversions"], action="storage.encrypt"):
+    """Begin to encrypt all disks on the ring. While the answer has `resume_after`, repeat it with that as `after`."""
+
+    new_key: bool = False
+    after: str = ""
+
+
+class ShowConversions(Request["ConversionProgress"], action="storage.conversions-show"):
+    """How far the conversions of `Conversions.set_ids` are."""
+
+    set_ids: tuple[str, ...] = ()

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 import trio
 from sqlalchemy import Connection, select
 
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.replication import RING_SR
 from scheduler.lifecycle.ring_upkeep.lost_sectors import newest_backup
 from scheduler.pools.safety.disks import NOT_REPORTED, DiskSafety, Safety
+from scheduler.pools.safety.encryption import Encrypted
 from scheduler.pools.safety.growth import keeps_verdict
 from scheduler.pools.safety.lost import LOSSES_MAX, LostData, Owner, lost_bytes, lost_data, lost_troubles
 from scheduler.pools.safety.pool import PoolDisks
@@ -19,10 +24,12 @@ from scheduler.pools.safety.stores import bad_block_troubles
 from scheduler.pools.safety.words import NAMES_MAX
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, SNAPSHOTS, VOLUMES
-from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
 from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.service.service import Context, handles
+
+POLL_S_MAX: Final = 1.0
 
 
 class SafetyView:
@@ -45,8 +52,41 @@ class SafetyView:
         pool = self._pools.get(server.pool_id)
         return tuple(map(self._shown, pool.of_server(server.id))) if pool else ()
 
+    def plain_snapshot_ids(self, volume: VolumeRecord, snapshots: Iterable[SnapshotRecord]) -> tuple[str, ...]:
+        """Return those of a reported volume's snapshots that have plain data. After a move each has a key of its own."""
+        pool = self._pools[volume.pool_id]
+        plain = (Encrypted.NO, Encrypted.CONVERTING)
+        return tuple(each.id for each in snapshots if pool.of_disk(each.id).encrypted in plain)
+
+    def plain_parts(self, owner: ServerRecord | VolumeRecord, disks: Sequence[DiskSafety]) -> tuple[str, ...]:
+        """Name what is not encrypted of a server or volume that has a disk with a key. `disks` are its verdicts."""
+        pool = self._pools.get(owner.pool_id)
+        if pool is None or all(disk.encrypted in (Encrypted.NO, Encrypted.UNKNOWN) for disk in disks):
+            return ()
+        parts = [f"disk {disk.name}" for disk in disks if disk.encrypted is Encrypted.NO]
+        if pool.has_plain_snapshots(owner.id):
+            parts.append("some snapshots")
+        if files := pool.plain_files(owner.id):
+            parts.append(f"on its host, until it is stopped and started: {', '.join(files)}")
+        return tuple(parts)
+
     def _shown(self, safety: DiskSafety) -> DiskSafety:
         return safety if self._sees_hosts else safety.without_hosts()
+
+
+async def view_of_volumes(context: Context, volumes: Iterable[VolumeRecord]) -> SafetyView:
+    """Return verdicts that cover these volumes, even if one on the ring is newer than the last poll of its pool.
+
+    Clients read once whether a new volume is encrypted, and remember it.
+    """
+    view = SafetyView(context)
+    on_ring = (volume for volume in volumes if volume.sr_id == RING_SR)
+    unknown = next((volume for volume in on_ring if view.of_volume(volume) is NOT_REPORTED), None)
+    if unknown is None or unknown.pool_id not in context.pools.links:
+        return view
+    with suppress(HypervisorError), trio.move_on_after(POLL_S_MAX):
+        await context.pools.poll(unknown.pool_id)
+    return SafetyView(context)
 
 
 @handles(ShowRingHealth)

@@ -18,16 +18,17 @@ from scheduler.drivers.replication import RING
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.servers.summaries import ServerSummary
 from scheduler.lifecycle.volumes.volume_operations import Notes
+from scheduler.pools.safety.encryption import Encrypted
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 from scheduler.requests import volumes
-from scheduler.requests.servers import SummarizeServers
+from scheduler.requests.servers import ListServers, SummarizeServers
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.storage import SnapshotData
 from scheduler.transactions.display_names import displayed
 
 PLAIN_TYPE: Final = "standard"
 """The type name of volumes without a type."""
-_ALIKE: Final = {"encrypted": False, "multiAttachEnabled": False}
+_ALIKE: Final = {"multiAttachEnabled": False}
 _ATTACHMENTS: Final = {"attach": "attaching", "detach": "detaching"}
 
 actions = Actions()
@@ -36,8 +37,16 @@ actions = Actions()
 async def _load(call: Call) -> list[tuple[VolumeRecord | ServerSummary, Json]]:
     """A root disk comes as its server."""
     servers = await call.ask(SummarizeServers(call.project))
-    roots = [(each, _root_view(each)) for each in servers if shows_root_disk(each)]
+    shown = [each for each in servers if shows_root_disk(each)]
+    encrypted = await _with_encrypted_root(call) if shown else set()
+    roots = [(each, _root_view(each, is_encrypted=each.record.id in encrypted)) for each in shown]
     return [*roots, *((each.record, _view(each)) for each in await call.ask(volumes.ListVolumes(call.project)))]
+
+
+async def _with_encrypted_root(call: Call) -> set[str]:
+    """Return the ids of the project's servers whose first disk is encrypted."""
+    servers = (each for each in await call.ask(ListServers(call.project)) if each.disk_safety)
+    return {each.record.id for each in servers if each.disk_safety[0].encrypted is Encrypted.YES}
 
 
 async def _named(call: Call, given: Fields) -> tuple[VolumeRecord, Json]:
@@ -48,12 +57,13 @@ async def _named(call: Call, given: Fields) -> tuple[VolumeRecord, Json]:
     return record, view
 
 
-def _root_view(server: ServerSummary) -> Json:
+def _root_view(server: ServerSummary, *, is_encrypted: bool) -> Json:
     record = server.record
     tags = {key.removeprefix(ROOT_TAG): value for key, value in record.metadata.items() if key.startswith(ROOT_TAG)}
     del tags[""]
     place = {"instanceId": ec2_id("i", record.id), "device": server.traits.root_device}
     return {
+        "encrypted": is_encrypted,
         **_ALIKE,
         "volumeId": ec2_id("vol", record.disk_id),
         "size": gibibytes(record.disk_bytes),
@@ -78,6 +88,7 @@ def _view(volume: VolumeDetails) -> Json:
         "createTime": time_z(record.created_s),
         "volumeType": record.type or PLAIN_TYPE,
         "snapshotId": ec2_id("snap", record.source_snapshot_id),
+        "encrypted": volume.is_encrypted,
         **_ALIKE,
         "attachmentSet": [_attachment(record, _ATTACHMENTS.get(work, "attached"))] if record.server_id else [],
         "tagSet": tag_set(record.metadata, displayed(record)),
@@ -103,7 +114,7 @@ def _snapshot_view(volume: VolumeDetails, record: SnapshotRecord) -> Json:
         "ownerId": volume.record.project,
         "volumeSize": gibibytes(record.size_bytes),
         "description": record.description,
-        "encrypted": False,
+        "encrypted": volume.is_encrypted and record.id not in volume.plain_snapshot_ids,
         "tagSet": tag_set(record.metadata, displayed(record)),
     }
 

@@ -117,7 +117,7 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
         "created_at": time_us(record.created_s),
         "updated_at": updated_at(record),
         "user_id": record.creator,
-        "encrypted": False,
+        "encrypted": volume.is_encrypted,
         "multiattach": False,
         "consistencygroup_id": None,
         "replication_status": None,

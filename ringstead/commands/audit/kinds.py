@@ -40,6 +40,7 @@ CHANGING: Final = frozenset({
     "server suspend", "server unrescue", "storage-policy default", "task drop", "task run", "upgrade finish",
     "upgrade rollback", "user reset-second-factor", "volume adopt", "volume extend", "volume move", "volume snapshot",
     "volume ring recover", "volume ring repair", "volume ring scrub", "zone drain", "zone rehearse", "server clone",
+    "volume ring encrypt",
     "node maintenance off", "node maintenance on", "volume storage replace", "server update-secure-boot",
     "server hardware", "server insert", "stack apply", "stack cancel", "stack check", "stack resume", "stack suspend",
     "node restore", "finish-restore", "database image", "database import", "database purge", "database recover",

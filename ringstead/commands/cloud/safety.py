@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.output import zone_text
 from scheduler.drivers.replication import LostRange
+from scheduler.pools.safety.encryption import Encrypted, plain_move_notices, summary_text
 from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text, storage_answer
 
 if TYPE_CHECKING:
@@ -56,6 +59,21 @@ def safety_pairs(safety: SafetyJson | None, disks: Sequence[SafetyJson] | None =
         prefix = f"{disk['name']}: " if len(disks) > 1 else ""
         for label, value in _disk_pairs(disk):
             yield label, prefix + value
+
+
+def encryption_pairs(disks: Sequence[SafetyJson | None], plain_parts: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield the lines of `show` on what is encrypted of a volume, or of a server with these disks."""
+    told = [(disk["name"], disk["encrypted_text"]) for disk in disks if disk and "encrypted_text" in disk]
+    yield "encrypted", summary_text(told)
+    for part in plain_parts:
+        yield "not encrypted", part
+
+
+def warn_of_plain_move(name: str, disks: Sequence[SafetyJson | None]) -> None:
+    """Say which of these disks lose their encryption by leaving the ring. A volume's disk goes by `name`."""
+    with_key = (disk for disk in disks if disk and disk.get("encrypted") in (Encrypted.YES, Encrypted.CONVERTING))
+    for notice in plain_move_notices(disk["name"] or name for disk in with_key):
+        click.echo(f"note: {notice}", err=True)
 
 
 def _disk_pairs(disk: SafetyJson) -> Iterator[tuple[str, str]]:

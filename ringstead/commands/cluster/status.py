@@ -306,6 +306,8 @@ def _print(found: ClusterStatus) -> None:
         say(f"ring disks {found.ring_disks.text}", "yellow" if found.ring_disks.troubles else "")
         if found.ring_disks.checksums_text:
             say(f"           {found.ring_disks.checksums_text}")
+        if found.ring_disks.encryption_text:
+            say(f"           {found.ring_disks.encryption_text}")
     for pool, reason in found.controller.get("mark_refusals", {}).items():
         say(_marks_line(pool, reason), "yellow")
     if found.controller.get("suggests_ring"):

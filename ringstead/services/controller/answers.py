@@ -104,7 +104,7 @@ def _safety(disk: DiskSafety | None) -> Answer | None:
     copies = [{name: getattr(copy, name) for name in copy.__slots__} for copy in disk.copies]
     lost = [{"offset": each.offset, "length": each.length} for each in disk.lost]
     fields = {name: getattr(disk, name) for name in disk.__slots__}
-    return fields | {"state": disk.state.value, "copies": copies, "lost": lost}
+    return fields | {"state": disk.state.value, "encrypted": disk.encrypted.value, "copies": copies, "lost": lost}
 
 
 def server(details: ServerDetails) -> Answer:
@@ -132,6 +132,8 @@ def server(details: ServerDetails) -> Answer:
         answer["machine_type"] = details.machine_type
     if details.outdated_secure_boot:
         answer["outdated_secure_boot"] = True
+    if details.plain_parts:
+        answer["plain_parts"] = list(details.plain_parts)
     answer["pool"] = details.pool
     answer["image"] = details.image
     answer["group"] = details.group
@@ -180,6 +182,7 @@ def volume(details: VolumeDetails) -> Answer:
         "pool": details.pool,
         "server": details.server,
         "safety": _safety(details.safety),
+        **({"plain_parts": list(details.plain_parts)} if details.plain_parts else {}),
         "snapshots": [plain(snapshot) for snapshot in details.snapshots],
         "task": None if details.task is None else task(details.task),
     }

@@ -214,20 +214,23 @@ def ring_families(ring: RingHealth, controller: str) -> list[Family]:
 
 
 def _ring_data_families(ring: RingHealth, controller: str) -> list[Family]:
-    """The metrics of what the ring's disks have lost, cannot write or cannot verify."""
+    """The metrics of what the ring's disks have lost, cannot write or cannot verify, and of their encryption."""
     lost = Family(
         "ringstead_ring_disk_lost_bytes", "Listed ranges that no copy has intact, of disks or snapshots.", GAUGE
     )
     full = Family("ringstead_ring_disks_full", "Disks on the ring whose writes wait for room.", GAUGE)
     unchecked = Family("ringstead_ring_disks_without_checksums", "Disks on the ring that lack checksums.", GAUGE)
     unverified = Family("ringstead_ring_disk_unverified_blocks", "Blocks that no second copy has confirmed.", GAUGE)
+    encryption = Family("ringstead_ring_disks_encryption", "Disks on the ring, by whether they are encrypted.", GAUGE)
+    for state, count in ring.encryption.items():
+        encryption.add(count, encrypted=state, controller=controller)
     for kind, size_bytes in ring.lost_bytes.items():
         lost.add(size_bytes, kind=kind, controller=controller)
     if ring.known:
         full.add(ring.full, controller=controller)
         unchecked.add(ring.without_checksums, controller=controller)
         unverified.add(ring.unverified_block_count, controller=controller)
-    return [lost, full, unchecked, unverified]
+    return [lost, full, unchecked, unverified, encryption]
 
 
 def _store_families(ring: RingHealth, controller: str) -> list[Family]:

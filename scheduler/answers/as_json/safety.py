@@ -35,3 +35,5 @@ class SafetyJson(TypedDict):
     lost: NotRequired[list[LostRangeJson]]
     has_checksums: NotRequired[bool]
     unverified_block_count: NotRequired[int]
+    encrypted: NotRequired[str]
+    encrypted_text: NotRequired[str]

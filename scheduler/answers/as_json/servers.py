@@ -105,6 +105,7 @@ class ServerJson(TypedDict):
     volumes: list[AttachedVolumeJson]
     safety: NotRequired[SafetyJson | None]
     disk_safety: NotRequired[list[SafetyJson]]
+    plain_parts: NotRequired[list[str]]
     load: NotRequired[LoadJson | None]
     cards: NotRequired[list[NicJson]]
     addresses: NotRequired[list[str]]

@@ -26,6 +26,7 @@ class VolumeJson(TypedDict):
     server: str
     device: str
     safety: NotRequired[SafetyJson | None]
+    plain_parts: NotRequired[list[str]]
     snapshots: list[SnapshotJson]
 
 

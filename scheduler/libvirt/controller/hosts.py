@@ -527,7 +527,7 @@ class Hosts:
             if (report := link.report) is not None:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
                 addresses = report.host.address, report.ring_address
-                settings = (report.definitions, report.bridges, addresses, report.master_ids)
+                settings = (report.definitions, report.bridges, addresses, report.master_ids, _encryption_of(report))
                 if (lasting, settings) != link.noted:
                     note = Note(report, link.dead, report.boot if link.dead else link.fenced_boot)
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(note), 1))
@@ -776,6 +776,12 @@ def _figures_pause_s(link: Link, disk_count: int) -> float:
         return pause_s
     link.is_staggered = True
     return pause_s * zlib.crc32(link.agent.name.encode()) / (1 << 32)
+
+
+def _encryption_of(report: Report) -> list[tuple[str, bool] | None]:
+    """Return what lasts of each disk's encryption. A controller that starts while the host is away must know it."""
+    found = (disk.replication and disk.replication.encryption for sr in report.srs for disk in sr.disks)
+    return [(each.master_id, each.has_plain_data) if each else None for each in found]
 
 
 def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:

@@ -43,6 +43,7 @@ from scheduler.placement.resources import Zone
 from scheduler.pools.links import Pools
 from scheduler.pools.links import networks_between as networks_between
 from scheduler.pools.placement_requests import converted, move_request_of, parse_zone, type_on
+from scheduler.pools.safety.encryption import plain_move_notices
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.disk_ids import Companion
@@ -200,6 +201,8 @@ async def move_server(job: Job) -> Outcome:
     migration = Migration(data.host, moving, networks, ticket, await _copies_of(job, server, volumes, moving))
     ejects = server.iso and ticket is not None and not inventory.traits.moves_cds
     notices = await _leave_iso(job, server, pool_id) if ejects else ()
+    leaving = (disk for disk in inventory.disks if disk.has_key and moving.get(disk.disk_id, RING_SR) != RING_SR)
+    notices += plain_move_notices(disk.name for disk in leaving)
     notices += await job.tools.pools.hypervisor(pool_id).migrate(server.id, migration, job.progress)
     return Outcome(data=replace(MoveData(power=vm.power), notices=notices))
 

@@ -34,6 +34,7 @@ from scheduler.placement.claim import Batch, Claim, DiskShare, Role
 from scheduler.placement.request import LOCAL, SHARED
 from scheduler.placement.resources import Sr, zone_name
 from scheduler.pools.placement_requests import volume_request_of
+from scheduler.pools.safety.encryption import plain_move_notices
 from scheduler.pools.zones import RecordedZones, preferred_zone
 from scheduler.records import store
 from scheduler.records.types import SnapshotRecord, VolumeRecord
@@ -173,7 +174,9 @@ async def copy_volume(job: Job) -> Outcome:
     for disk_id, digests in zip((*frozen, new), contents, strict=True):
         await assert_content(target, disk_id, digests)
     await _assert_detached(job, volume)
-    return Outcome(data=replace(data, snapshots=tuple(each.id for each in snapshots)))
+    had_key = any(disk.disk_id == volume.id and disk.has_key for disk in job.tools.pools.seen(volume.pool_id).disks)
+    notices = plain_move_notices([volume.name]) if had_key and data.sr != RING_SR else ()
+    return Outcome(data=replace(data, snapshots=tuple(each.id for each in snapshots), notices=notices))
 
 
 async def _copy_disk(

@@ -21,6 +21,7 @@ from operator import attrgetter
 from typing import Final
 
 from scheduler.drivers.replication import COPIES, CopyState, LostRange
+from scheduler.pools.safety.encryption import Encrypted
 
 CURRENT: Final = CopyState.CURRENT.value
 BEHIND: Final = CopyState.BEHIND.value
@@ -89,6 +90,9 @@ class DiskSafety:
     has_checksums: bool = False
     unverified_block_count: int = 0
     """See `Replication` for these three."""
+    encrypted: Encrypted = Encrypted.NO
+    encrypted_text: str = "no"
+    """The same in words, with the progress of a conversion."""
 
     @property
     def waits_for_room(self) -> bool:
@@ -107,7 +111,9 @@ class DiskSafety:
 
 
 _IS_FULL: Final = attrgetter("is_full")
-NOT_REPORTED: Final = DiskSafety(Safety.UNKNOWN, None, "no host reports it")
+NOT_REPORTED: Final = DiskSafety(
+    Safety.UNKNOWN, None, "no host reports it", encrypted=Encrypted.UNKNOWN, encrypted_text="unknown"
+)
 _LOCAL: Final = DiskSafety(Safety.LOCAL, False, "it is on one host's own storage")
 _SHARED: Final = DiskSafety(Safety.SHARED, True, "it is on shared storage")
 

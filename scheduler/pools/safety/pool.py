@@ -12,6 +12,7 @@ from scheduler.drivers.hypervisor import SYSTEM_SR_TYPES, AttachedDisk, DiskFact
 from scheduler.drivers.replication import RING, CopyFacts
 from scheduler.placement.resources import zone_name
 from scheduler.pools.safety.disks import AWAY, CURRENT, NOT_REPORTED, UNKNOWN, Copy, DiskSafety, judge
+from scheduler.pools.safety.encryption import encrypted_state, encryption_text
 from scheduler.pools.safety.growth import changed_in_state
 from scheduler.pools.safety.replica_sets import ReplicaSet, replica_sets
 
@@ -95,6 +96,28 @@ class PoolDisks:
         """The finished disks on the ring, each with its snapshots."""
         return replica_sets(disk for disk in self._disks.values() if not disk.unfinished)
 
+    @cached_property
+    def master_ids(self) -> tuple[str, ...]:
+        """The master keys that have wrapped the keys of disks and snapshots."""
+        sets = (disk.replication for disk in self._disks.values())
+        return tuple(sorted({each.encryption.master_id for each in sets if each and each.encryption}))
+
+    def has_plain_snapshots(self, owner_id: str) -> bool:
+        """Whether a volume, or a server or one of its volumes, has a snapshot without a key."""
+        attached = self._vms[owner_id].disks if owner_id in self._vms else ()
+        return not self._with_plain_snapshots.isdisjoint({owner_id, *(each.disk_id for each in attached)})
+
+    @cached_property
+    def _with_plain_snapshots(self) -> set[str]:
+        """The ids of such disks, and of the servers that own one."""
+        snapshots = (disk for disk in self._disks.values() if disk.snapshot_of)
+        plain = (disk for disk in snapshots if not disk.has_key)
+        return {key for disk in plain for key in (disk.snapshot_of, disk.server_id) if key}
+
+    def plain_files(self, server_id: str) -> tuple[str, ...]:
+        """See `VmFacts.plain_files`."""
+        return self._vms[server_id].plain_files if server_id in self._vms else ()
+
     def title(self, disk: DiskFacts, names: Mapping[str, str]) -> str:
         """Name the server or the volume that has a disk or a snapshot. `names` is by id."""
         name = names.get(disk.server_id or disk.snapshot_of or disk.disk_id, disk.name)
@@ -144,6 +167,8 @@ class PoolDisks:
             scrubbed_s=replication.scrubbed_s,
             has_checksums=replication.has_checksums,
             unverified_block_count=replication.unverified_block_count,
+            encrypted=encrypted_state(replication.encryption),
+            encrypted_text=encryption_text(replication.encryption),
         )
 
     def _copy(self, facts: CopyFacts) -> Copy:

@@ -27,6 +27,7 @@ from scheduler.pools.safety.disks import (
     members,
 )
 from scheduler.pools.safety.disks import Trouble as Trouble
+from scheduler.pools.safety.encryption import Encrypted
 from scheduler.pools.safety.lost import LostData
 from scheduler.pools.safety.pool import PoolDisks
 from scheduler.pools.safety.stores import StoreHealth, slow_troubles, space_troubles, store_health
@@ -77,6 +78,23 @@ class RingHealth:
     without_checksums: int = 0
     """The number of disks that don't have all their checksums yet."""
     unverified_block_count: int = 0
+    encryption: Mapping[str, int] = field(default_factory=dict)
+    """How many disks are in each state of `Encrypted`, by their last reports."""
+    master_ids: tuple[str, ...] = ()
+    """The master keys without which some disk or snapshot cannot be read."""
+
+    @property
+    def encrypted_count(self) -> int:
+        """How many disks have a key."""
+        return self.encryption.get(Encrypted.YES, 0) + self.encryption.get(Encrypted.CONVERTING, 0)
+
+    @property
+    def encryption_text(self) -> str:
+        """Such as `9 encrypted, 1 being encrypted, 2 not encrypted`. Empty if no disk has a key."""
+        if not self.encrypted_count:
+            return ""
+        words = {Encrypted.YES: "encrypted", Encrypted.CONVERTING: "being encrypted", Encrypted.NO: "not encrypted"}
+        return ", ".join(f"{count:,} {text}" for state, text in words.items() if (count := self.encryption.get(state)))
 
     @property
     def text(self) -> str:
@@ -134,12 +152,14 @@ def ring_health(
     assert pool.ring is not None
     counts = Counter(disk.safety.state for disk in disks)
     by_state = {state.value: counts[state] for state in RING_STATES}
+    encrypted = Counter(disk.safety.encrypted for disk in disks)
+    encryption = {state.value: encrypted[state] for state in (Encrypted.NO, Encrypted.CONVERTING, Encrypted.YES)}
     if pool.is_stale:
         troubles = [each for each in _troubles(disks) if each.state is not Safety.UNKNOWN]
         if counts[Safety.UNKNOWN] or not disks:
             text = f"the state of the ring disks is unknown ({next(iter(pool.ring.problems), 'no host reports them')})"
             troubles.append(Trouble(Safety.UNKNOWN, text, "see `ringstead host list`"))
-        return RingHealth(False, by_state, tuple(troubles))
+        return RingHealth(False, by_state, tuple(troubles), encryption=encryption, master_ids=pool.master_ids)
     copies = [copy for disk in disks for copy in disk.safety.copies]
     repairs = [copy.progress or 0.0 for copy in copies if copy.state == BEHIND]
     unusable = [_unusable(problem) for problem in pool.ring.problems]
@@ -161,6 +181,8 @@ def ring_health(
         full=sum(disk.safety.waits_for_room for disk in disks),
         without_checksums=sum(not disk.safety.has_checksums for disk in disks),
         unverified_block_count=sum(disk.safety.unverified_block_count for disk in disks),
+        encryption=encryption,
+        master_ids=pool.master_ids,
     )
 
 

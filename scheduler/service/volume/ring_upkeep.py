@@ -49,7 +49,7 @@ REPORT_POLL_S: Final = 0.25
 
 @handles(ShowRingUpkeep)
 async def show_ring_upkeep(request: ShowRingUpkeep, context: Context) -> RingUpkeep:
-    link, verbs = _ring_pool(context)
+    link, verbs = ring_pool(context)
     inventory = context.pools.seen(link.record.id)
     names, found = {sr.uuid: sr.name for sr in inventory.srs}, []
     for group in sorted(groups_of(inventory), key=lambda group: group.name):
@@ -75,7 +75,7 @@ async def set_ring_upkeep(request: SetRingUpkeep, context: Context) -> RingUpkee
         raise RequestError(f"servers fail over after {FAILOVER_AFTER_S_MIN:g} seconds to a year, or never")
     if request.encrypts:
         require_format_5(context)
-    _, verbs = _ring_pool(context)
+    _, verbs = ring_pool(context)
     given = {name: value for name, value in vars(request).items() if value is not None}
     await verbs.store_settings(replace(await verbs.settings(), **given))
     return await ShowRingUpkeep().perform(context)
@@ -138,7 +138,7 @@ async def _choose_backup(
 
 async def _await_report(context: Context, disk: DiskFacts, rewritten: Rewritten) -> PoolInventory:
     """Wait until the hosts no longer list what was written. Without this check, the command could repeat for ever."""
-    link = _ring_pool(context)[0]
+    link = ring_pool(context)[0]
     offsets = {each.offset for each in rewritten.ranges}
     with trio.move_on_after(REPORT_S_MAX):
         async for _ in polls(math.inf, REPORT_POLL_S):
@@ -189,7 +189,8 @@ def require_format_5(context: Context) -> None:
         raise RequestError("disks can be encrypted only after `ringstead upgrade finish`")
 
 
-def _ring_pool(context: Context) -> tuple[PoolLink, RingVerbs]:
+def ring_pool(context: Context) -> tuple[PoolLink, RingVerbs]:
+    """Return the pool that can have the ring. Raises RequestError."""
     for link in context.pools.links.values():
         if (verbs := ring_verbs(link.hypervisor)) is not None:
             return link, verbs
@@ -200,7 +201,7 @@ async def _disks(
     context: Context, name: str, project: str, *, is_server: bool
 ) -> tuple[RingVerbs, PoolInventory, list[Group]]:
     """The disks of a server or a volume, as they are now."""
-    link, verbs = _ring_pool(context)
+    link, verbs = ring_pool(context)
     if is_server:
         owner_id = (await context.read(lambda c: references.owned(c, ServerRecord, name, project))).id
     else:

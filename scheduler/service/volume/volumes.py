@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -20,6 +21,7 @@ from scheduler.lifecycle.observed.missing import shown_volume
 from scheduler.lifecycle.servers.labels import Labels, changed_metadata
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.placement.resources import Sr
+from scheduler.pools.safety.encryption import Encrypted
 from scheduler.pools.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.disk_ids import cached_image
@@ -44,7 +46,7 @@ from scheduler.requests.volumes import (
     SnapshotVolume,
     UnreserveVolume,
 )
-from scheduler.service.disk_safety import SafetyView
+from scheduler.service.disk_safety import SafetyView, view_of_volumes
 from scheduler.service.repeats import placed, repeatable, snapshot_of, task_id_of
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_adoption, await_claim
@@ -151,7 +153,7 @@ async def create_volume(request: CreateVolume, context: Context) -> VolumeWork:
 @handles(ListVolumes)
 async def list_volumes(request: ListVolumes, context: Context) -> tuple[VolumeDetails, ...]:
     found = await context.tools.database.read_cached(_volumes_in, request.project, request.zone, request.snapshot)
-    view = SafetyView(context)
+    view = await view_of_volumes(context, (each.record for each in found if not each.task))
     visible = (each for each in found if context.sees("volume", each.record.name, each.record.project))
     return tuple(_judged(each, view, context) for each in visible)
 
@@ -159,8 +161,12 @@ async def list_volumes(request: ListVolumes, context: Context) -> tuple[VolumeDe
 def _judged(volume: VolumeDetails, view: SafetyView, context: Context) -> VolumeDetails:
     """Add what the pools say of a volume. `dataclasses.replace` is too slow for a long list."""
     record = volume.record if volume.task else shown_volume(volume.record, context.pools.links)
+    safety = view.of_volume(record)
+    plain_ids = (
+        view.plain_snapshot_ids(record, volume.snapshots) if safety and safety.encrypted is Encrypted.YES else ()
+    )
     return VolumeDetails(
-        record, volume.zone, volume.pool, volume.server, volume.snapshots, volume.task, view.of_volume(record)
+        record, volume.zone, volume.pool, volume.server, volume.snapshots, volume.task, safety, plain_ids
     )
 
 
@@ -191,7 +197,10 @@ async def show_volume(request: ShowVolume, context: Context) -> VolumeDetails:
         context.require("volume", volume.name, volume.project)
         return volume_details(connection, volume)
 
-    return _judged(await context.read(read), SafetyView(context), context)
+    found = await context.read(read)
+    view = await view_of_volumes(context, [] if found.task else [found.record])
+    found = _judged(found, view, context)
+    return replace(found, plain_parts=view.plain_parts(found.record, [found.safety] if found.safety else []))
 
 
 @handles(SetVolume)
@@ -214,7 +223,8 @@ async def set_volume(request: SetVolume, context: Context) -> VolumeDetails:
         store.change(transaction.connection, VolumeRecord, volume.id, **changes, updated_s=transaction.now_s)
         return volume_details(transaction.connection, store.get(transaction.connection, VolumeRecord, volume.id))
 
-    return await context.request(work)
+    changed = await context.request(work)
+    return replace(changed, safety=SafetyView(context).of_volume(changed.record))
 
 
 def _changed_image_metadata(volume: VolumeRecord, change: Labels) -> dict[str, str]:

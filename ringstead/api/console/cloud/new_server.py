@@ -27,7 +27,11 @@ routes = Routes()
 
 _BLANK: Final = "Other install media"
 _NO_IMAGES: Final = "There are no images yet, so this server gets an empty disk. Upload one under Images."
-CONVERSIONS: Final = {"": "As it is", "ring": "Convert to the ring", "local": "Convert to local storage"}
+CONVERSIONS: Final = {
+    "": "As it is",
+    "ring": "Convert to the ring",
+    "local": "Convert to local storage, which is not encrypted",
+}
 STORAGES: Final = {
     "": "The cluster's default",
     "ring": "Ring: three copies in three zones",

@@ -8,6 +8,7 @@ from typing import Final
 from ringstead.api.console.frame.view import Badge, Cell, Meter, Notice, Table, Tone
 from scheduler.formats.public_names import zone_label
 from scheduler.pools.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
+from scheduler.pools.safety.encryption import Encrypted, summary_text
 from scheduler.pools.safety.ring import percent
 from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text
 
@@ -41,6 +42,15 @@ def safety_fact(safety: DiskSafety | None, *, named: bool = False) -> Cell:
         return ""
     text = f"{safety.name}: {safety.text}" if named else safety.text
     return Badge(ANSWERS[safety.survives_host], _TONES[safety.state]), text
+
+
+def encryption_facts(disks: Sequence[DiskSafety], plain_parts: Sequence[str]) -> dict[str, Cell]:
+    """The facts on what is encrypted of a volume, or of a server with these disks."""
+    text = summary_text((disk.name, disk.encrypted_text) for disk in disks)
+    facts: dict[str, Cell] = {"Encrypted": Badge(text, "good") if text == Encrypted.YES else text}
+    if plain_parts:
+        facts["Not encrypted"] = "; ".join(plain_parts)
+    return facts
 
 
 def safety_notices(safety: DiskSafety | None) -> Iterator[Notice]:

@@ -12,7 +12,14 @@ from ringstead.api.console.cloud.backups import backups_of
 from ringstead.api.console.cloud.meters import cpu_cell, memory_cell
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.recovery import recovery_notice
-from ringstead.api.console.cloud.safety import HEADING, copy_tables, safety_cell, safety_fact, safety_notices
+from ringstead.api.console.cloud.safety import (
+    HEADING,
+    copy_tables,
+    encryption_facts,
+    safety_cell,
+    safety_fact,
+    safety_notices,
+)
 from ringstead.api.console.cloud.server_actions import ACTIONS, RESTARTS, offers
 from ringstead.api.console.cloud.things import key_of, link, state_badge
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
@@ -312,6 +319,7 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
         "Root disk": "a volume" if record.boots_from_volume else Size(record.disk_bytes),
         **{f"{kind.name.title()} disk": Size(size_bytes) for kind, size_bytes in record.flavor_disks.items()},
         HEADING: safety_fact(worst(server.disk_safety), named=len({disk.text for disk in server.disk_safety}) > 1),
+        **encryption_facts(server.disk_safety, server.plain_parts),
         "Image": server.image or record.template,
         **{label: text for label, text in devices.items() if text},
         "Zone": zone_label(server.zone),
@@ -335,7 +343,10 @@ def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
         "ID": Code(record.id),
     }
     resize, edit = (Button(f"/servers/{verb}", key_of(record)) for verb in ("resize", "edit"))
-    return Beside([Facts("Machine", machine, [resize]), Facts("Settings", settings, [edit])])
+    buttons = [resize]
+    if any(disk.copies for disk in server.disk_safety):
+        buttons.append(Button("/servers/encrypt", key_of(record)))
+    return Beside([Facts("Machine", machine, buttons), Facts("Settings", settings, [edit])])
 
 
 @routes.page("/servers/copies", "Snapshots and backups", cloud("server.show"))

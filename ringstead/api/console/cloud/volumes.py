@@ -10,7 +10,14 @@ from ringstead.api.console.cloud.backups import backups_of
 from ringstead.api.console.cloud.new_server import CONVERSIONS, STORAGES
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.cloud.placement import placement
-from ringstead.api.console.cloud.safety import HEADING, copy_tables, safety_cell, safety_fact, safety_notices
+from ringstead.api.console.cloud.safety import (
+    HEADING,
+    copy_tables,
+    encryption_facts,
+    safety_cell,
+    safety_fact,
+    safety_notices,
+)
 from ringstead.api.console.cloud.server_actions import snapshot_form
 from ringstead.api.console.cloud.things import key_of, link, select, target
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
@@ -37,6 +44,7 @@ from ringstead.api.console.text_lists import pairs, pairs_field, words
 from ringstead.settings.sizes import exact_size, size_text
 from scheduler.answers.storage import VolumeDetails, VolumeWork
 from scheduler.drivers.limits import RATE_MAX
+from scheduler.drivers.replication import RING_SR
 from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.servers.labels import Labels
 from scheduler.lifecycle.volumes.volume_operations import Notes
@@ -51,7 +59,7 @@ routes = Routes()
 _TABS: Final = (Link("Volumes", "/volumes"), Link("Volume types", "/volumes/types"))
 _ACTIONS: Final = tuple(
     f"/volumes/{verb}"
-    for verb in ["attach", "detach", "extend", "snapshot", "backup", "copy", "move", "edit", "delete"]
+    for verb in ["attach", "detach", "extend", "snapshot", "backup", "copy", "move", "encrypt", "edit", "delete"]
 )
 
 
@@ -59,6 +67,8 @@ def _offers(volume: VolumeDetails, path: str) -> bool:
     verb, state = path.rpartition("/")[2], volume.record.state
     if verb == "delete":
         return not volume.server
+    if verb == "encrypt" and volume.record.sr_id != RING_SR:
+        return False
     needs = {"attach": VolumeState.AVAILABLE, "move": VolumeState.AVAILABLE, "detach": VolumeState.IN_USE}
     return volume.task is None and state is needs.get(verb, state) and state in needs.values()
 
@@ -100,6 +110,7 @@ async def show(visit: Visit) -> Page:
         "Zone": zone_label(volume.zone),
         "Type": record.type,
         HEADING: safety_fact(volume.safety),
+        **encryption_facts([volume.safety] if volume.safety else [], volume.plain_parts),
         "Metadata": ", ".join(f"{name} = {value}" for name, value in record.metadata.items()),
         "Project": record.project,
         "Created": Time(record.created_s),

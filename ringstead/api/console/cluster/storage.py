@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from ringstead.api.console.cloud.disk_encryption import ring_encryption_facts
 from ringstead.api.console.cloud.meters import size_meter
 from ringstead.api.console.cloud.safety import HEADING, safety_cell
 from ringstead.api.console.cloud.things import link, state_badge
@@ -26,6 +27,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.answers.hosts import StorageUsage
+from scheduler.drivers.replication import RING_SR
 from scheduler.pools.safety.words import storage_answer
 from scheduler.requests.hosts import ListHosts
 from scheduler.requests.stats import ListStorageUsage
@@ -129,4 +131,6 @@ async def show(visit: Visit) -> Page:
         empty="No volumes are here.",
     )
     blocks: list[Block] = [*_warnings([usage]), Beside([Facts("Space", space), Facts("Storage", place)])]
+    if sr.id == RING_SR:
+        blocks.append(await ring_encryption_facts(visit))
     return Page(sr.name, [*blocks, volumes], crumbs=[Link("VM storage", "/storage")])

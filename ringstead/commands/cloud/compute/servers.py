@@ -41,7 +41,7 @@ from ringstead.commands.cloud.printing import (
     state_text,
 )
 from ringstead.commands.cloud.resources import Pairs, show_command
-from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
+from ringstead.commands.cloud.safety import COLUMN, encryption_pairs, safety_cell, safety_pairs, warn_of_plain_move
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.groups import Group
@@ -346,6 +346,7 @@ def show(found: ShownServerJson) -> Pairs:
         ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
         *status_pairs(found),
         *safety_pairs(found.get("safety"), found.get("disk_safety")),
+        *encryption_pairs(found.get("disk_safety", ()), found.get("plain_parts", ())),
         ("restart", f"{found['restart']}, start order {found['start_order']}"),
         ("created", when_text(found["created_s"])),
     ]
@@ -429,7 +430,12 @@ def set_(
 @task_command
 def migrate(session: Session, name: str, host: str | None, zone: str | None, storage: str | None, project: str) -> None:
     """Move a running server to another host. Disks that the new host cannot reach move too."""
-    session.run(MigrateServer(name, project, **given(host=host, zone=zone, storage=storage)), "server")
+    answer = session.send(MigrateServer(name, project, **given(host=host, zone=zone, storage=storage)))
+    if storage == "local" and not session.wait:  # the task says it too, to whoever waits for it
+        found = session.send(ShowServer(name, project))["server"]
+        volume_names = {each["name"] for each in found["volumes"]}
+        warn_of_plain_move(name, [disk for disk in found.get("disk_safety", ()) if disk["name"] not in volume_names])
+    session.finish(answer, "server")
 
 
 @server.command()

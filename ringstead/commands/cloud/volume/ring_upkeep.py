@@ -11,6 +11,7 @@ import click
 
 from ringstead.commands.cloud.printing import show_pairs
 from ringstead.commands.cloud.session import Session, owner_command, pass_session
+from ringstead.commands.cloud.volume.ring_encrypt import encrypt
 from ringstead.commands.cloud.when import Duration
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.groups import Group
@@ -35,9 +36,9 @@ _NEWEST = "(newest)"
 _server_option = click.option("--server", "is_server", is_flag=True, help="NAME is a server: take all its disks.")
 
 
-@click.group(cls=Group)
+@click.group(cls=Group, commands=[encrypt])
 def ring() -> None:
-    """Repair, scrub and recover disks on the ring."""
+    """Repair, scrub, encrypt and recover disks on the ring."""
 
 
 @ring.command()
@@ -58,7 +59,9 @@ def show(session: Session) -> None:
     type=Duration(),
     help="How long a host may be silent before its servers restart elsewhere, or never.  [15s]",
 )
-@click.option("--encrypt/--no-encrypt", default=None, help="Whether new disks are encrypted.  [on in new clusters]")
+@click.option(
+    "--encrypt/--no-encrypt", "encrypts", default=None, help="Whether new disks are encrypted.  [on in new clusters]"
+)
 @pass_session
 def set_(
     session: Session,
@@ -66,11 +69,11 @@ def set_(
     scrub_every: int | None,
     replace_after: int | None,
     failover_after: int | None,
-    encrypt: bool | None,
+    encrypts: bool | None,
 ) -> None:
     """Set the pace of repairs, scrubs and replacements, and whether new disks are encrypted."""
     rate = parse_rate_limit(repair_rate, unlimited="unlimited")
-    request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after, encrypt)
+    request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after, encrypts)
     if request == SetRingUpkeep():
         raise UsageError(
             "nothing to set: give --repair-rate, --scrub-every, --replace-after, --failover-after or --encrypt"

@@ -10,7 +10,7 @@ from click.core import ParameterSource
 from ringstead.commands.cloud.options import given
 from ringstead.commands.cloud.printing import ColumnsOf, short, show_list
 from ringstead.commands.cloud.resources import delete_command, list_command
-from ringstead.commands.cloud.safety import COLUMN, storage_cell
+from ringstead.commands.cloud.safety import COLUMN, storage_cell, warn_of_plain_move
 from ringstead.commands.cloud.session import Session, pass_session, task_command
 from ringstead.commands.cloud.volume import ring_upkeep, storage_changes, storage_replace
 from ringstead.commands.groups import Group
@@ -18,7 +18,7 @@ from ringstead.commands.output import zone_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text, size_text
 from scheduler.requests.storage import DeleteVolumeType, ListStorage, ListVolumeTypes, SetVolumeType
-from scheduler.requests.volumes import MoveVolume
+from scheduler.requests.volumes import MoveVolume, ShowVolume
 
 if TYPE_CHECKING:
     from scheduler.answers.as_json.storage import StorageJson, VolumeTypeJson
@@ -40,9 +40,14 @@ if TYPE_CHECKING:
 def move(session: Session, **wanted: Any) -> None:
     """Move a volume to other storage, also in another pool.
 
-    An attached volume can only be converted, with --storage.
+    An attached volume can only be converted, with --storage. Off the ring, a volume is not encrypted.
     """
-    session.run(MoveVolume(**given(**wanted)), "volume")
+    request = MoveVolume(**given(**wanted))
+    answer = session.send(request)
+    if request.storage == "local" and not session.wait:  # the task says it too, to whoever waits for it
+        found = session.send(ShowVolume(request.name, request.project))["volume"]
+        warn_of_plain_move(found["name"], [found.get("safety")])
+    session.finish(answer, "volume")
 
 
 @click.group(invoke_without_command=True, commands=(*storage_changes.COMMANDS, storage_replace.replace), cls=Group)

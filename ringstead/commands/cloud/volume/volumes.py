@@ -12,7 +12,7 @@ from ringstead.commands.cloud.database_parts import note_parts
 from ringstead.commands.cloud.options import disk_size, filled, given, project_option, storage_option
 from ringstead.commands.cloud.printing import ColumnsOf, short, show_list, state_text
 from ringstead.commands.cloud.resources import Pairs, show_command
-from ringstead.commands.cloud.safety import COLUMN, safety_cell, safety_pairs
+from ringstead.commands.cloud.safety import COLUMN, encryption_pairs, safety_cell, safety_pairs
 from ringstead.commands.cloud.session import Session, pass_session, task_command
 from ringstead.commands.cloud.stats import volume_stats
 from ringstead.commands.cloud.volume import storage
@@ -129,6 +129,7 @@ def volume_show(found: VolumeJson) -> Pairs:
         ("pool", found["pool"]),
         ("SR", found["sr_id"]),
         *safety_pairs(found.get("safety")),
+        *encryption_pairs([found.get("safety")], found.get("plain_parts", ())),
         ("server", f"{found['server']} {found['device']}".strip()),
         ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
         ("created", when_text(found["created_s"])),

@@ -33,6 +33,7 @@ WITH_A_CONTROLLER = {
     "ringstead_controller_database_bytes",
     "ringstead_controller_replication_lag_seconds",
     "ringstead_host_up",
+    "ringstead_ring_disks_encryption",
     "ringstead_storage_used_bytes",
     "ringstead_storage_size_bytes",
     *(f"ringstead_ring_{name}" for name in ("disks", "disks_known", "disk_failed_copies", "disk_repairs")),
