@@ -15,7 +15,7 @@ from ringstead.commands.cloud.volume.ring_upkeep import ring
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
 from scheduler.drivers.hypervisor import NextSr, PowerAction, PowerState
-from scheduler.drivers.replication import CopyFacts, CopyState, RingSettings
+from scheduler.drivers.replication import CopyFacts, CopyState, DiskEncryption, RingSettings
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.ring_upkeep import replacements
@@ -39,6 +39,7 @@ class RingPool(MemoryHypervisor):
         super().__init__(pool)
         self.ring = self.fencing = self
         self.nursery, self.stored, self.closed, self.refusal, self.calls = nursery, RingSettings(), None, "", []
+        self.converts_at_once = False
 
     async def settings(self):
         return self.stored
@@ -69,6 +70,14 @@ class RingPool(MemoryHypervisor):
     async def scrub(self, disk_id):
         self.calls.append(("scrub", disk_id))
 
+    async def encrypt(self, disk_id, *, new_key=False):
+        if self.refusal:
+            raise NextSr(self.refusal)
+        self.calls.append(("encrypt", disk_id, new_key))
+        self._change(
+            disk_id, encryption=DiskEncryption("m1") if self.converts_at_once else DiskEncryption("m1", True, 1)
+        )
+
     async def recover(self, disk_id, stores):
         self.calls.append(("recover", disk_id, *stores))
 
@@ -80,7 +89,7 @@ class RingPool(MemoryHypervisor):
 
 @asynccontextmanager
 async def ring_cloud(
-    host_count: int, is_upgraded=lambda: True, backups=None
+    host_count: int, is_upgraded=lambda: True, backups=None, may=lambda *question: True
 ) -> AsyncIterator[tuple[SpanningCloud, RingPool]]:
     """Each host has a zone of its own."""
     world = ring_world(range(1, host_count + 1))
@@ -93,7 +102,7 @@ async def ring_cloud(
         )
         await nursery.start(controller.run)
         await controller.refresher.poll()
-        yield SpanningCloud(None, controller, world.service(controller), world.shelf, world), driver
+        yield SpanningCloud(None, controller, world.service(controller, may), world.shelf, world), driver
         nursery.cancel_scope.cancel()
 
 

@@ -433,8 +433,7 @@ def migrate(session: Session, name: str, host: str | None, zone: str | None, sto
     answer = session.send(MigrateServer(name, project, **given(host=host, zone=zone, storage=storage)))
     if storage == "local" and not session.wait:  # the task says it too, to whoever waits for it
         found = session.send(ShowServer(name, project))["server"]
-        volume_names = {each["name"] for each in found["volumes"]}
-        warn_of_plain_move(name, [disk for disk in found.get("disk_safety", ()) if disk["name"] not in volume_names])
+        warn_of_plain_move(name, found.get("disk_safety", ()))
     session.finish(answer, "server")
 
 
