@@ -73,7 +73,7 @@ async def store_receipt(store: ObjectStore, version: Version, tombstone: int = 0
         await store.ensure_container(RESERVED_ACCOUNT, _RECEIPTS)
     except NoSuchContainer:
         await store.create_container(RESERVED_ACCOUNT, _RECEIPTS, {})
-    written = await store.put_object(*name, BytesBody(b""), PutObjectRequest(metadata=metadata))
+    written = await store.put_object(*name, BytesBody(b""), PutObjectRequest(metadata=metadata, exempt=True))
     if written.consistency.degraded:
         raise Unavailable("too few devices that should record this deletion answer; retry")
 

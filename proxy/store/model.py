@@ -392,7 +392,7 @@ class PutObjectRequest:
     late_metadata: Callable[[], Metadata] | None = None
     """Called after the body's end: what only the body tells (checksums in trailers)."""
     encryption: Encryption | None = None
-    """None: by the container's default. For a manifest it says how the parts are encrypted, and there is no default."""
+    """None: by the container's default, or the cluster's. For a manifest: how the parts are encrypted, without a default."""
     envelope: Envelope | None = None
     """Instead of `encryption`, for an upload's marker and manifest: stored as it is, and nothing is encrypted."""
     confirm: Callable[[], Awaitable[None]] | None = None
@@ -401,6 +401,8 @@ class PutObjectRequest:
     """The policy and class to store it under; None: the container's policy."""
     ciphertext: Ciphertext | None = None
     """The body is encrypted already, and is stored as it is. `expected_md5` is that of the ciphertext."""
+    exempt: bool = False
+    """The cluster's default encryption does not apply: the body is sealed otherwise, or is nobody's data."""
 
 
 # ---------------------------------------------------------------------------------------------------------------- errors

@@ -1,5 +1,5 @@
 """The store's records that a backup holds: users, projects and their quotas, keys, nodes, storage policies, event targets,
-the settings of alerts, remotes, the default for CORS, and buckets.
+the settings of alerts, remotes, the defaults for CORS and encryption, and buckets.
 
 They are copied as they are stored, with their secrets still encrypted. Queues, logs and images are left out:
 they belong to the objects.
@@ -48,6 +48,7 @@ OBJECTS: Final = (
     "alerts",
     "control-backups",
     KEYRING,
+    "default-encryption",
     NODES,
     POLICIES,
 )

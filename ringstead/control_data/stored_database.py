@@ -182,7 +182,7 @@ class StoredDatabase:
         """Store a block's content. Returns whether a majority of its primaries has it, without handoffs."""
         data = self._sealer.seal(await trio.to_thread.run_sync(zlib.compress, piece, 1), block.name)
         info = await self._store.put_object(
-            RESERVED_ACCOUNT, CONTAINER, block.name, BytesBody(data), PutObjectRequest()
+            RESERVED_ACCOUNT, CONTAINER, block.name, BytesBody(data), PutObjectRequest(exempt=True)
         )
         return not info.consistency.degraded
 

@@ -68,6 +68,13 @@ def versions(site: Operator, bucket: str) -> dict[tuple[str, str], bytes]:
     return {(key, one): s3.get_object(Bucket=bucket, Key=key, VersionId=one)["Body"].read() for key, one in rows}
 
 
+def files_with(site: Operator, texts: list[bytes]) -> list[Path]:
+    """The files of its devices that have one of these texts."""
+    files = [path for path in (site.cluster.data / "devices").rglob("*") if path.is_file()]
+    assert files
+    return [path for path in files if any(map(path.read_bytes().__contains__, texts))]
+
+
 def states(site: Operator, line: str, code: int = 0) -> dict[str, str]:
     answer = site.attempt(f"backup {line} --json")
     assert answer.code == code, answer
@@ -77,9 +84,12 @@ def states(site: Operator, line: str, code: int = 0) -> dict[str, str]:
 def test_buckets_and_servers_outlive_their_site(sites: list[Operator], tmp_path: Path) -> None:
     """They come back byte for byte at the other site, and again at the first once it is rebuilt on empty disks."""
     a, b = sites
+    a("key encrypt-all on")
     prepare(a, b, tmp_path)
     disk = make_backups(a, b)
     photos = versions(a, "photos")
+    planted = [disk[:100], disk[5 << 20 :][:100], *(body[:100] for body in photos.values())]
+    assert files_with(a, planted) == files_with(b, planted) == []
     a(f"backup cluster {tmp_path}/a.tgz")
     destroy(a)
 
@@ -94,6 +104,7 @@ def test_buckets_and_servers_outlive_their_site(sites: list[Operator], tmp_path:
     photos = versions(b, "photos")
 
     rebuild(a, tmp_path / "a.tgz")
+    assert a.json("key encrypt-all") == {"encrypt_all": True}
     go_back(a, b)
     assert disk_of(a).read_bytes() == disk
     assert versions(a, "photos") == versions(b, "photos")

@@ -230,7 +230,7 @@ class UploadStore:
             metadata = {**metadata, _BUCKET_CREATED: str(info.timestamp)}
         upload_id = new_upload_id(self._now_us(), self._random_bytes(upload_random_bytes()))
         container = uploads_container(bucket)
-        request = PutObjectRequest(content_type, metadata, envelope=envelope, storage=storage)
+        request = PutObjectRequest(content_type, metadata, envelope=envelope, storage=storage, exempt=True)
         try:
             await self._store.put_object(account, container, marker_name(key, upload_id), BytesBody(_OPEN), request)
         except NoSuchContainer:
@@ -291,7 +291,12 @@ class UploadStore:
         """The marker with another body, if it is still the one that `upload` was read from."""
         marker = upload.marker
         request = PutObjectRequest(
-            marker.content_type, marker.metadata, _unchanged(marker), envelope=marker.envelope, storage=marker.storage
+            marker.content_type,
+            marker.metadata,
+            _unchanged(marker),
+            envelope=marker.envelope,
+            storage=marker.storage,
+            exempt=True,
         )
         name = marker_name(upload.key, upload.upload_id)
         try:

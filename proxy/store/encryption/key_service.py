@@ -29,6 +29,7 @@ import structlog
 import trio
 
 from proxy.store.cache import Cache
+from proxy.store.encryption.cluster_default import ClusterDefault
 from proxy.store.encryption.data_keys import SALT_BYTES, DataKey, customer_data_key
 from proxy.store.encryption.keyring import (
     DEFAULT_KEY,
@@ -115,6 +116,7 @@ class KeyService:
         self._containers = containers
         self._records = records or StoredRecords(containers, LateRows(containers))
         self._copies = SecretCopies(containers, self._records, read, put, random_bytes)
+        self.cluster_default = ClusterDefault(containers.cluster, self._records)
         self._master_keys = master_keys
         self._now_us = now_us
         self._random_bytes = random_bytes
@@ -130,11 +132,13 @@ class KeyService:
     async def for_write(
         self, account: str, wanted: Encryption | None, bucket: BucketEncryption | None = None
     ) -> DataKey | None:
-        """A new data key; None if neither request nor bucket asks for one. Raises EncryptionRefused, Unavailable."""
+        """A new data key; None if request, bucket and cluster ask for none. Raises EncryptionRefused, Unavailable."""
         encryption = chosen(wanted, bucket)
         if encryption is None:
-            return None
-        if bucket is None:  # else the nodes were checked when the bucket was configured
+            if not await self.cluster_default.is_on():
+                return None
+            encryption = Encryption(Mode.S3)
+        elif bucket is None:  # else the nodes were checked when the bucket was configured
             self._check_nodes()
         salt = self._random_bytes(SALT_BYTES)
         if encryption.mode is Mode.CUSTOMER:
@@ -271,6 +275,12 @@ class KeyService:
         while not await self.is_renewed():
             stored = await self._change(lambda keyring: keyring)
             await self._renewed(list(stored.keyring.keys))
+
+    async def encrypt_all(self) -> None:
+        """Turn the cluster's default on, once its key is stored. Raises EncryptionRefused, Unavailable."""
+        self.cluster_default.check_format()
+        await self._with_s3_key()
+        await self.cluster_default.change(True)
 
     async def site_key(self) -> SiteKey | None:
         """The site key in force; None if the cluster has no recovery key. Raises Unavailable."""

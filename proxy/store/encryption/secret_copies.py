@@ -83,7 +83,7 @@ class SecretCopies:
     async def _store(self, name: ObjectName, secret: Secret, master_key: bytes) -> None:
         sealed = seal(Keyring(secrets={secret.id: secret}), master_key, self._random_bytes(NONCE_BYTES))
         await self._containers.create_container(name.account, name.container, {})
-        if (await self._put(name, BytesBody(sealed), PutObjectRequest())).consistency.degraded:
+        if (await self._put(name, BytesBody(sealed), PutObjectRequest(exempt=True))).consistency.degraded:
             raise Unavailable("too few devices that should hold the copy of a key answer; retry")
 
 

@@ -160,12 +160,16 @@ class Writes:
         EncryptionRefused, InsufficientStorage, Unavailable, and whatever the body raises.
         """
         containers = self._containers
-        settings = containers.cached_settings(account, container) or await containers.settings(account, container)
+        now_s = self._cluster.monotonic()
+        settings = containers.cached_settings(account, container, now_s)
+        settings = settings or await containers.settings(account, container)
         key = None
         if request.ciphertext is not None:
             chosen(request.ciphertext.envelope.encryption, settings.encryption)  # the container may block it
         elif request.encryption is not None or settings.encryption is not None:
             key = await self._keys.for_write(account, request.encryption, settings.encryption)
+        elif now_s >= self._keys.cluster_default.off_until_s and not request.exempt:
+            key = await self._keys.for_write(account, None)
         target = _new(ObjectName, (account, container, name))
         if conditions := request.conditions:
             await self._fetch(target, None, conditions)
@@ -196,7 +200,7 @@ class Writes:
         target = ObjectName(account, container, name)
         if request.conditions:
             await self._fetch(target, None, request.conditions)
-        key = await self._keys.for_write(account, request.encryption)
+        key = None if request.encryption is None else await self._keys.for_write(account, request.encryption)
         target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
         home = self._containers.container_timestamp(target.account, target.container)
         metadata = self._retained(target, request.metadata, request.conditions)

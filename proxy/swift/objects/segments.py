@@ -82,7 +82,7 @@ async def put_manifest(service: Service, call: Call) -> Response:
     if call.headers.get(b"etag", b"").strip(b'"') == hashlib.md5(data, usedforsecurity=False).hexdigest().encode():
         del call.headers[b"etag"]  # a client that sends every body's MD5 promises nothing about the segments
     if any(entry.data for entry in entries):
-        _check_inline(service, call)
+        await _check_inline(service, call)
     if says_yes(call, "heartbeat"):
         work = partial(_store_and_summarize, service, call, entries)
         return await with_heartbeat(service, summary_format(call) or TEXT, work, partial(_failure, call))
@@ -102,11 +102,11 @@ async def _read_manifest(call: Call, bytes_max: int) -> bytes:
         raise SwiftError(413, f"Manifest File > {bytes_max} bytes") from None
 
 
-def _check_inline(service: Service, call: Call) -> None:
+async def _check_inline(service: Service, call: Call) -> None:
     """Raise SwiftError 400 where inline data can't be stored."""
     if not has_format_3(service.store.cluster):
         raise SwiftError(400, "Inline data can be stored once all nodes are upgraded (see `ringstead upgrade finish`).")
-    if call.settings.encryption is not None:
+    if call.settings.encryption is not None or await service.store.keys.cluster_default.is_on():
         raise SwiftError(
             400, "This container encrypts its objects, and inline data would not be; upload it as a segment."
         )

@@ -65,6 +65,7 @@ READING_WITH_ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "bucket replicate": ("name", "project", "wait"),
     "bucket storage-policy": ("name", "project"),
     "daemon": ("name",),
+    "key encrypt-all": (),
     "database replicate": ("project", "wait"),
     "machine boot-device": ("name",),
     "machine power": ("name",),

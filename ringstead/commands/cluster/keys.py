@@ -146,6 +146,50 @@ def restore(file: Path, data: Path, config: Path | None) -> None:
     click.echo(f"Restored {count_text(added, 'key version')}.")
 
 
+@key.command(name="encrypt-all")
+@click.argument("state", type=click.Choice(("on", "off")), required=False)
+@data_option
+@config_option
+@json_option
+def encrypt_all(state: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+    """Show or set whether all new objects are encrypted. That includes images and backups.
+
+    They get SSE-S3, unless their request or bucket chooses a key. Existing objects stay as they are.
+    """
+    is_on = _run(data, config, lambda store: _set_default(store, state))
+    if as_json:
+        click.echo(json.dumps({"encrypt_all": is_on}))
+    elif not is_on:
+        click.echo("New objects are encrypted only if their request or bucket asks for it.")
+    elif state:
+        click.echo("All new objects are encrypted. Back up the keys: ringstead backup cluster FILE")
+    else:
+        click.echo("All new objects are encrypted.")
+
+
+async def _set_default(store: ObjectStore, state: str | None) -> bool:
+    """Change the cluster's default encryption, wait until all processes obey, and return it. Raises RingsteadError."""
+    import trio
+
+    from proxy.store.encryption.cluster_default import KNOWN_S
+
+    default = store.keys.cluster_default
+    if state is None:
+        return await default.stored()
+    if state == "on":
+        await store.keys.encrypt_all()
+    else:
+        await default.change(False)
+    await trio.sleep(KNOWN_S)
+    if state == "on" and (lacking := await default.lacking()):
+        device = lacking[0].device
+        raise ClusterDown(
+            f"encryption is on, but a further outage could hide that: the device {device.node}/{device.name} lacks "
+            "the setting; repeat this command when it is up"
+        )
+    return state == "on"
+
+
 @key.group()
 def master() -> None:
     """The master key, which encrypts all other keys: those of objects, and those of disks on the hosts."""

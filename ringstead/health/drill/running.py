@@ -177,7 +177,7 @@ class ZoneDrill:
 
     async def _probe_objects(self) -> bool:
         name, data = b"%d" % (self._seen.clients["objects"].count % OBJECT_COUNT), os.urandom(4096)
-        await self._store.put_object(RESERVED_ACCOUNT, CONTAINER, name, BytesBody(data), PutObjectRequest())
+        await self._store.put_object(RESERVED_ACCOUNT, CONTAINER, name, BytesBody(data), PutObjectRequest(exempt=True))
         return bytes((await self._store.read_object(RESERVED_ACCOUNT, CONTAINER, name))[1]) == data
 
     async def _probe_address(self, address: str) -> bool:

@@ -88,7 +88,7 @@ class BootStore:
         await self._store.create_account(RESERVED_ACCOUNT, {})
         await self._store.create_container(RESERVED_ACCOUNT, IMAGES, {})
         policies = await self._store.policies.table_or_empty()
-        request = PutObjectRequest(storage=Storage(policies.default))
+        request = PutObjectRequest(storage=Storage(policies.default), exempt=True)
         for name, file in files.items():
             on_file(name)
             target = build.object_name(name).encode()

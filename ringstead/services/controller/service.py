@@ -225,11 +225,11 @@ def _proxy_config(config: ControllerConfig) -> ProxyConfig:
 
 
 def _master_keys(config: ControllerConfig) -> list[bytes]:
-    """Load the master keys of this machine's proxy. Only encrypted buckets need them. Raises KeysUnavailable."""
+    """Load the master keys of this machine's proxy. Only encrypted objects need them. Raises KeysUnavailable."""
     try:
         return MasterKeyFile(_proxy_config(config)).load()
     except ConfigError as error:
-        raise KeysUnavailable(f"the controller needs a proxy's settings to read encrypted objects: {error}") from error
+        raise KeysUnavailable(f"the controller needs a proxy's settings for encrypted objects: {error}") from error
 
 
 def _service_ports(config: ControllerConfig) -> tuple[int, ...]:

@@ -27,7 +27,7 @@ from ringstead.api.console.buckets.copies import of_version
 from ringstead.api.console.buckets.listing import PAGE_NAMES, ListingEntry, list_page
 from ringstead.api.console.buckets.objects import OBJECT_ACTIONS, offers, query_of, version_badge
 from ringstead.api.console.buckets.previews import disposition
-from ringstead.api.console.buckets.settings import policy_text, set_versioning
+from ringstead.api.console.buckets.settings import encrypts_all, policy_text, set_versioning
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -154,11 +154,12 @@ async def _why_empty(visit: Visit, *, may_list: bool, everywhere: bool) -> str:
 
 async def _badges(bucket: Bucket) -> _Badges:
     settings, found = bucket.settings, await readers(bucket)
+    is_encrypted = settings.encryption is not None or await encrypts_all(bucket.visit)
     features = {
         _OF_DATABASE.text: settings.repository,
         "versioned": settings.versioning == ENABLED and bucket.may(Action.GET_BUCKET_VERSIONING),
         "object lock": settings.object_lock and bucket.may(Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION),
-        "encrypted": settings.encryption and bucket.may(Action.GET_ENCRYPTION_CONFIGURATION),
+        "encrypted": is_encrypted and bucket.may(Action.GET_ENCRYPTION_CONFIGURATION),
     }
     access = [] if found is None else found.badges or [Badge("not public")]
     policy = settings.storage_policy and bucket.may(Action.LIST_BUCKET) and Badge(settings.storage_policy.name)

@@ -47,6 +47,11 @@ async def set_versioning(s3: BucketClient, on: bool) -> None:
     await s3.ask("PUT", "", {"versioning": ""}, document("VersioningConfiguration", status))
 
 
+async def encrypts_all(visit: Visit) -> bool:
+    """Whether the cluster encrypts all new objects. Raises Unavailable."""
+    return await visit.backend.store.keys.cluster_default.is_on()
+
+
 def policy_text(visit: Visit, policy: StoragePolicy | None) -> str:
     layout = policy.layout if policy else ring_layout(visit.backend.cluster.ring)
     warning = ", lost with a zone" if policy and not policy.zone_safe else ""
@@ -76,6 +81,8 @@ async def show(visit: Visit) -> Page:
     if bucket.may(Action.GET_ENCRYPTION_CONFIGURATION):
         mode, key = _encryption(bucket)
         facts = {"New objects": (_ENCRYPTIONS[mode], key)}
+        if not mode and await encrypts_all(visit):
+            facts = {"New objects": (_ENCRYPTIONS["AES256"], "as all objects of this cluster")}
         card("Encryption", facts, Action.PUT_ENCRYPTION_CONFIGURATION, "/buckets/encryption")
     if bucket.may(Action.GET_BUCKET_TAGGING):
         tags = tags_in(await client_of(visit).setting("tagging"))
@@ -194,6 +201,8 @@ async def set_encryption(visit: Visit) -> Done:
     s3, mode, key = client_of(visit), visit.choice("mode", _ENCRYPTIONS, ""), visit.text("kms_key", "")
     if not mode:
         await s3.ask("DELETE", "", {"encryption": ""})
+        if await encrypts_all(visit):
+            return Done("New objects are encrypted with the cluster's key, as all objects of this cluster")
         return Done("New objects are not encrypted by default")
     default = element("SSEAlgorithm", mode) + (element("KMSMasterKeyID", key) if key and mode == "aws:kms" else "")
     rule = f"<ApplyServerSideEncryptionByDefault>{default}</ApplyServerSideEncryptionByDefault>"

@@ -24,6 +24,7 @@ from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.services.controller.images import PIECE_BYTES, StoreImages
 from ringstead.settings.config import ProxyConfig
+from ringstead.settings.master_keys import MasterKeyFile
 from scheduler.errors import RequestError
 from scheduler.images.download import Checksum, download, is_url, public_part
 from scheduler.images.formats import BadImage
@@ -109,10 +110,11 @@ def _store(
 
     async def save() -> None:
         async with open_cluster(settings) as cluster:
+            images = StoreImages(ObjectStore(cluster, master_keys=lambda: MasterKeyFile(settings).load()))
             for disk in prepared.disks:
                 name = f"image-{uuid.uuid4()}"
                 pieces = _pieces(disk.path, partial(progress, "uploading"))
-                size_bytes, md5 = await StoreImages(ObjectStore(cluster)).save(name, pieces)
+                size_bytes, md5 = await images.save(name, pieces)
                 stored.append((DataDisk(name, size_bytes, disk.disk_bytes), md5))
 
     async def remove() -> None:
