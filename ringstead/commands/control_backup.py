@@ -66,6 +66,7 @@ def backup_cluster(file: Path, encrypt: bool, data: Path, config: Path | None) -
             written.flush()
     except OSError as error:
         raise RingsteadError(f"{file}: {error.strerror}") from error
+    _note_keys(data, config, backup)
     users = count_text(sum(one.kind == "users" for one in backup.records), "user")
     buckets = count_text(sum(one.kind == "buckets" for one in backup.records), "bucket")
     scheduler = "the scheduler's records" if backup.scheduler else "no scheduler records (none found from this machine)"
@@ -77,6 +78,19 @@ def backup_cluster(file: Path, encrypt: bool, data: Path, config: Path | None) -
         click.echo(f"The recovery key {site_key.recovery_id} opens it. Keep it outside this cluster.", err=piped)
     else:
         click.echo("The backup holds the cluster's keys. Keep it secret, and outside this cluster.", err=piped)
+
+
+def _note_keys(data: Path, config: Path | None, backup: Backup) -> None:
+    """Tell `status` which master keys the written backup holds. A failure is only a warning."""
+    from ringstead.control_data.key_backups import note_backup, saved_master_ids
+
+    async def note(machine: Machine) -> None:
+        await note_backup(machine.store, saved_master_ids(backup, machine.settings), is_scheduled=False)
+
+    try:
+        with_machine(data, config, note)
+    except RingsteadError as error:
+        click.echo(f"Warning: `ringstead status` will not know of this backup: {error}", err=True)
 
 
 def with_machine(data: Path, config: Path | None, work: Callable[[Machine], Awaitable[T]]) -> T:

@@ -40,11 +40,13 @@ if TYPE_CHECKING:
     from proxy.monitoring.health.capacity import Room
     from proxy.monitoring.health.verdict import HealthVerdict
     from proxy.sites.watch import LinkReport
+    from proxy.store.store import ObjectStore
     from ringstead.alerts.report import AlertReport
     from ringstead.control_data.scheduled.report import BackupReport
     from ringstead.health.controllers import Controller
     from ringstead.health.drives import NodeDrives
     from ringstead.health.repair import RepairProgress
+    from ringstead.health.survey import Health
     from ringstead.node.pending import Pending
     from ringstead.processes.findings import Finding
     from ringstead.rings.change import Progress
@@ -167,16 +169,18 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from ringstead.processes.findings import with_findings
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
+    from ringstead.settings.master_keys import MasterKeyFile
 
     async with open_cluster(settings) as cluster:
-        store = ObjectStore(cluster)
+        store = ObjectStore(cluster, master_keys=lambda: MasterKeyFile(settings).load())
         health = await survey_cluster(settings, store)
         facts, machines, now_us = health.store, health.machines, store.now_us()
         ring, clocks, devices = cluster.rings[0], cluster.time.report(), device_statuses(cluster, facts.statistics)
         known = None if cluster.is_copy else await read_known(settings.socket_dir, store)
+        of_keys = await _key_findings(store, settings, health)
     alerts = AlertReport.of(known, now_us / 1e6) if known else None
     undelivered = alerts.findings if alerts else []
-    verdict, others = with_findings(health.verdict, [*health.others, *undelivered])
+    verdict, others = with_findings(health.verdict, [*health.others, *undelivered, *of_keys])
     closed = [
         disk.id for one, said in machines.others if said for disk in one.disks if disk.name not in said.open_disks
     ]
@@ -207,13 +211,24 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         health.ring,
         health.cloud,
         health.controllers,
-        [*health.findings, *undelivered],
+        [*health.findings, *undelivered, *of_keys],
         alerts,
         machines.jobs,
         machines.repair,
         facts.backups,
         machines.drives,
     )
+
+
+async def _key_findings(store: ObjectStore, settings: ProxyConfig, health: Health) -> list[Finding]:
+    """Return the warning about keys without a backup. A copy has none, nor has a store that can't be read."""
+    from ringstead.control_data.key_backups import key_backup_findings
+
+    if (backups := health.store.backups) is None:
+        return []
+    of_disks = health.ring.master_ids if health.ring else ()
+    is_scheduled = backups.schedule is not None and "paused" not in backups.problems
+    return await key_backup_findings(store, settings, of_disks, is_scheduled=is_scheduled)
 
 
 def _controller_figures(ask_process: _Ask) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import fcntl
 import os
 import shutil
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -20,11 +20,13 @@ from proxy.sites.registry import SEALING_PURPOSE
 from proxy.sites.service import Sites
 from proxy.store.encryption.recovery_key import SiteKey
 from proxy.store.encryption.sealing import Sealer
+from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.control_data import sealed_archive
 from ringstead.control_data.archive import Backup
 from ringstead.control_data.backup import collect, require_room, saved_generations
 from ringstead.control_data.destinations import Bucket, Destination, DestinationFailed, Folder, cluster_id
+from ringstead.control_data.key_backups import note_backup, saved_master_ids
 from ringstead.control_data.saved_nodes import silent_members
 from ringstead.control_data.scheduled.ledger import Entry, Schedule
 from ringstead.control_data.scheduled.records import BackupRecords
@@ -87,6 +89,7 @@ class Machine:
     async def back_up(self, schedule: Schedule, *, after: int | None = None, force: bool = False) -> Entry:
         """See `Run.back_up`. `force`: also if the scheduler's records, which the last backup had, are not found."""
         run = Run(BackupRecords(self.store), schedule, self.cluster_id, self.settings.node)
+        master_ids: list[str] = []
         async with AsyncExitStack() as stack:
             scratch = await stack.enter_async_context(_own_folder(self.folder / _SCRATCH))
 
@@ -96,10 +99,18 @@ class Machine:
                     await destination.check_mark(run.cluster_id)
                 return destination
 
-            return await run.back_up(connect, partial(self._seal, run, scratch, force), after=after)
+            async def seal() -> Sealed:
+                site_key = await self.site_key()
+                backup = await self.collect(scratch, SPARE_BYTES)
+                master_ids.extend(saved_master_ids(backup, self.settings))
+                return await self._seal(run, backup, site_key, scratch, force)
 
-    async def _seal(self, run: Run, scratch: Path, force: bool) -> Sealed:
-        site_key, backup = await self.site_key(), await self.collect(scratch, SPARE_BYTES)
+            entry = await run.back_up(connect, seal, after=after)
+        with suppress(StoreError):  # the backup is made, and the next one is noted too
+            await note_backup(self.store, master_ids, is_scheduled=True)
+        return entry
+
+    async def _seal(self, run: Run, backup: Backup, site_key: SiteKey, scratch: Path, force: bool) -> Sealed:
         last = (await run.records.ledger()).last_good(run.schedule.target)
         if last and not force and not is_as_complete(backup, last):
             raise RingsteadError(
