@@ -42,7 +42,7 @@ INSIDE: dict[str, frozenset[str]] = {
     "api": frozenset({"drives", "health", "node", "settings", "processes", "rings", "one_machine"}),
     "control_data": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
     "alerts": frozenset({"health", "control_data", "settings", "processes"}),
-    "services": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "services": frozenset({"drives", "settings", "processes", "rings", "one_machine"}),
     "services/controller": frozenset(
         {"alerts", "control_data", "settings", "processes", "rings", "one_machine", "api", "node", "health"}
     ),

@@ -21,6 +21,8 @@ from ringstead.drives.mounts import Mount, read_mounts
 
 _NO_DRIVE: Final = re.compile(r"(sr|fd)\d+|mmcblk\d+boot\d+")
 """Optical and floppy drives, and the boot areas of an eMMC."""
+_ENCRYPTING: Final = ("CRYPT-LUKS", "CRYPT-PLAIN")
+"""How cryptsetup begins the UUIDs of devices that encrypt. Those of dm-verity and dm-integrity begin with CRYPT too."""
 
 
 @dataclass(frozen=True)
@@ -57,15 +59,18 @@ class Kernel:
         folders = sorted(_entries(self.root / "sys/block"), key=lambda folder: (len(folder.name), folder.name))
         return [self._drive(folder) for folder in folders if _is_drive(folder)]
 
-    def drives_under(self, mount: Mount) -> set[str]:
-        """Name the drives that hold a file system. One in memory, in a file or on the network has none."""
+    def drives_under(self, mount: Mount, *, plain_only: bool = False) -> set[str]:
+        """Name the drives that hold a file system. One in memory, in a file or on the network has none.
+
+        `plain_only` leaves out those that it reaches through dm-crypt.
+        """
         if mount.kind == "zfs":
             members = self._zfs_members(mount.file_system)
         elif mount.kind == "btrfs":
             members = self._btrfs_members(mount.source)
         else:
             members = [self.root / "sys/dev/block" / mount.device]
-        return {name for member in members for name in _drives_below(member)}
+        return {name for member in members for name in _drives_below(member, plain_only)}
 
     def _drive(self, folder: Path) -> BlockDevice:
         worldwide_name = _text(folder / "wwid") or _text(folder / "device/wwid")
@@ -101,12 +106,14 @@ def _is_drive(folder: Path) -> bool:
     return not is_path and _text(folder / "size") != "0"
 
 
-def _drives_below(link: Path) -> set[str]:
+def _drives_below(link: Path, plain_only: bool) -> set[str]:
     folder = link.resolve()
     if os.path.exists(folder / "partition"):
         folder = folder.parent
+    if plain_only and _text(folder / "dm/uuid").startswith(_ENCRYPTING):
+        return set()
     if slaves := _entries(folder / "slaves"):
-        return {name for slave in slaves for name in _drives_below(slave)}
+        return {name for slave in slaves for name in _drives_below(slave, plain_only)}
     return {folder.name} if _is_drive(folder) else set()
 
 

@@ -5,11 +5,15 @@ It runs on every host beside the guests, so it imports nothing of the object sto
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 import trio
 
+from ringstead.drives.kernel import Kernel
+from ringstead.drives.sharing import key_places
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.life import Stop
@@ -20,6 +24,7 @@ from ringstead.settings.master_key_file import master_key_path, masters_by_id
 from ringstead.settings.wire_tls import client_context, server_context
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.agent.settings import AgentSettings
+from scheduler.libvirt.calls.checks import KeyDrive
 from scheduler.libvirt.master_keys import LoadMasterKeys, MasterKeys
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 from scheduler.libvirt.wire import Access
@@ -45,7 +50,7 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         boot_file=config.boot_file,
         socket_folder=config.socket_dir.absolute(),
         key_file=config.cluster_key_file.absolute(),
-        master_key_file=master_key_path(config.cluster_key_file, _custom_master_key_file(config)).absolute(),
+        find_key_drives=partial(find_key_drives, config, Kernel()),
         load_master_keys=master_key_loader(config),
     )
 
@@ -63,14 +68,32 @@ def master_key_loader(config: ComputeConfig) -> LoadMasterKeys:
     return load_master_keys
 
 
+def find_key_drives(config: ComputeConfig, kernel: Kernel, folders: Sequence[Path]) -> tuple[KeyDrive, ...]:
+    """Compare the drives of this host's key files with those of the folders and the devices. Blocks. Raises Refused."""
+    try:
+        master_file = master_key_path(config.cluster_key_file, _custom_master_key_file(config))
+        proxy = _proxy_beside(config)
+    except ConfigError as error:
+        raise Refused(str(error)) from error
+    devices = sorted(proxy.devices_dir.glob("[!.]*")) if proxy else []
+    key_files = [path.resolve() for path in (config.cluster_key_file, master_file) if os.path.exists(path)]
+    places = key_places(kernel, key_files, [path.resolve() for path in (*folders, *devices)])
+    return tuple(KeyDrive(str(one.key_file), tuple(map(str, one.folders)), one.drives, one.is_known) for one in places)
+
+
+def _proxy_beside(config: ComputeConfig) -> ProxyConfig | None:
+    """Load the settings of this machine's proxy, if it has one. Raises ConfigError."""
+    return load(ProxyConfig, config.proxy_file) if config.proxy_file.exists() else None
+
+
 def _custom_master_key_file(config: ComputeConfig) -> Path | None:
     """Return the host's own setting, or else the proxy's. Raises ConfigError.
 
     The proxy's is not copied into the host's settings, because release 0.4 would refuse that file.
     """
-    if config.master_key_file or not config.proxy_file.exists():
+    if config.master_key_file or (proxy := _proxy_beside(config)) is None:
         return config.master_key_file
-    return load(ProxyConfig, config.proxy_file).master_key_file
+    return proxy.master_key_file
 
 
 async def run_compute(config: ComputeConfig, stop: Stop, ready: Callable[[], None]) -> None:

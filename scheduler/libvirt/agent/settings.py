@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from scheduler.libvirt.calls.checks import KeyDrive
 from scheduler.libvirt.master_keys import LoadMasterKeys, no_master_keys
 
 
@@ -49,6 +51,6 @@ class AgentSettings:
     """Where the proxies of this machine listen for relayed connections."""
     key_file: Path | None = None
     """The path of the cluster key, for `Identity.key_file`."""
-    master_key_file: Path | None = None
-    """Where the master key file is, or would be."""
+    find_key_drives: Callable[[Sequence[Path]], tuple[KeyDrive, ...]] | None = None
+    """Compares the drives of the key files with those of these folders and of the machine's devices. It blocks."""
     load_master_keys: LoadMasterKeys = no_master_keys

@@ -53,6 +53,17 @@ class Confinement:
 
 
 @dataclass(frozen=True)
+class KeyDrive:
+    """A key file of a host, with the folders of data on the same drive, and those drives' names."""
+
+    key_file: str
+    folders: tuple[str, ...] = ()
+    drives: tuple[str, ...] = ()
+    is_known: bool = True
+    """False if some drives can't be seen, as in a container."""
+
+
+@dataclass(frozen=True)
 class Inspection:
     """What a host's report does not say.
 
@@ -76,6 +87,7 @@ class Inspection:
     confinement: Confinement | None = None
     on_nfs3: tuple[str, ...] = ()
     firewall: Firewall | None = None
+    key_drives: tuple[KeyDrive, ...] = ()
 
 
 @dataclass(frozen=True)

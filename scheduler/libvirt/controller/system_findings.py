@@ -1,4 +1,4 @@
-"""The findings of `pool check` on a host's operating system: firewall, AppArmor, NFS and host UUID. Pure.
+"""The findings of `pool check` on a host's operating system: firewall, AppArmor, NFS, drives of keys and host UUID. Pure.
 
 Invariant: a warning or failure is gone once its remedy is applied.
 """
@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from ringstead_common.counts import count_text
 from scheduler.drivers.checks import Finding, Status
-from scheduler.libvirt.calls.checks import Confinement, DroppedTraffic, Firewall, Inspection
+from scheduler.libvirt.calls.checks import Confinement, DroppedTraffic, Firewall, Inspection, KeyDrive
 from scheduler.libvirt.network_needs import IPTABLES
 
 _TRUST_COMMANDS: Final = {
@@ -27,8 +28,26 @@ def of_system(name: str, seen: Inspection) -> Iterator[Finding]:
         text = "NFSv3 keeps a dead host's locks, so its servers cannot restart elsewhere"
         remedy = "Mount it with vers=4.1 or later, whose locks expire."
         yield Finding("storage", f"{storage} on {name}", Status.WARNING, text, remedy)
+    if seen.key_drives:
+        yield _key_drives(f"keys on {name}", seen.key_drives)
     if seen.firewall is not None:
         yield from _firewall(f"firewall of {name}", seen.firewall)
+
+
+def _key_drives(subject: str, keys: Sequence[KeyDrive]) -> Finding:
+    """Return the finding on whether one drive holds both a key and data."""
+    if shared := [each for each in keys if each.folders]:
+        files = " and ".join(each.key_file for each in shared)
+        drives = sorted({drive for each in shared for drive in each.drives})
+        where = f"the drive {', '.join(drives)}" if drives else "a file system"
+        first, *others = dict.fromkeys(folder for each in shared for folder in each.folders)
+        data = f"{first} and {count_text(len(others), 'other folder')}" if others else first
+        text = f"{where} holds both {files} and data ({data}), so encryption does not protect it"
+        remedy = "Keep the keys on a drive without data, or on LUKS: see docs/operation/luks.md."
+        return Finding("storage", subject, Status.WARNING, text, remedy)
+    if not all(each.is_known for each in keys):
+        return Finding("storage", subject, Status.SKIPPED, "the kernel does not show the drives of keys and data")
+    return Finding("storage", subject, Status.OK, "no drive holds both a readable key and data")
 
 
 def _confinement(name: str, seen: Confinement) -> Finding:

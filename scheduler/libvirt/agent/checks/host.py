@@ -30,6 +30,7 @@ from scheduler.libvirt.calls.checks import (
     Firewall,
     Inspect,
     Inspection,
+    KeyDrive,
     NetworkInspection,
     TryPorts,
 )
@@ -113,6 +114,14 @@ async def _inspect_confinement(host: Host, capabilities: Element) -> Confinement
     return Confinement(model, missing, unconfined_count)
 
 
+async def _inspect_key_drives(host: Host) -> tuple[KeyDrive, ...]:
+    """Compare the key files with the host's folder and its own directories, any of which may hold copies of the ring."""
+    if host.settings.find_key_drives is None:
+        return ()
+    own = [each.real_path for each in host.storages.values() if isinstance(each, Directory) and not each.shared]
+    return await trio.to_thread.run_sync(host.settings.find_key_drives, [host.settings.folder, *own])
+
+
 async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
     firmware = []
     for each in (Firmware.BIOS, Firmware.UEFI, Firmware.SECURE_BOOT):
@@ -134,6 +143,7 @@ async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
         confinement=None if (await host.machine()).is_xen else await _inspect_confinement(host, capabilities),
         on_nfs3=system_checks.on_nfs3(shared, os.fsdecode(await trio.Path("/proc/self/mounts").read_bytes())),
         firewall=await _inspect_firewall(host),
+        key_drives=await _inspect_key_drives(host),
     )
 
 
