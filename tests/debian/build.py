@@ -25,6 +25,7 @@ from tests.support.releases import LAST_RELEASE, source_of
 
 CODE_NAMES = {"12": "bookworm", "13": "trixie"}
 HOSTS_PAGE, PACKAGES_PAGE = "docs/operation/libvirt-hosts.md", "docs/start/packages.md"
+LUKS_PAGE = "docs/operation/luks.md"
 SYSTEM = (
     "linux-image-cloud-amd64", "systemd-sysv", "udev", "dbus", "apparmor", "ifupdown", "bridge-utils", "sudo", "procps",
     "netbase", "ca-certificates", "logrotate", "adduser", "systemd-container", "dmidecode", "openssh-server", "libc6-dev",
@@ -43,7 +44,7 @@ def manual(page: str, part: str) -> str:
 
 def packages() -> list[str]:
     """Debian's packages on the machine."""
-    lines = [*lines_of(HOSTS_PAGE), manual(PACKAGES_PAGE, "apt install")]
+    lines = [*lines_of(HOSTS_PAGE), manual(PACKAGES_PAGE, "apt install"), manual(LUKS_PAGE, "apt install")]
     return sorted({*SYSTEM, *(name for line in lines for name in line.partition("apt install ")[2].split())})
 
 

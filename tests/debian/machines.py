@@ -31,6 +31,8 @@ DEADLINE_S = 1800
 PYTHON = "/usr/lib/ringstead/bin/python"
 NVME_SERIAL = "EMULATED1"
 """Of a drive that the machine has only for smartctl."""
+SPARE_DISK, SPARE_FILE = "/dev/vdb", "spare.raw"
+"""An empty disk of the machine, and its file in the test's folder."""
 _TPM_SOCKET = "/run/ringstead-tpm.sock"
 _ENTER_PEER = """
     cd {folder}; mkdir upper work root
@@ -103,12 +105,14 @@ class Site:
 def _boot(switch: Namespaces, built: Path, folder: Path) -> Shell:
     root, disk = built / "root", folder / "root.qcow2"
     subprocess.run(["qemu-img", "create", "-qf", "qcow2", "-F", "raw", "-b", built / "root.raw", disk], check=True)
+    subprocess.run(["qemu-img", "create", "-qf", "raw", folder / SPARE_FILE, "512M"], check=True)
     switch.ip("tuntap add machine mode tap", "link set machine master br0 up")
     qemu = (
         "qemu-system-x86_64", "-nodefaults", "-display", "none", "-accel", "tcg", "-cpu", "Westmere", "-smp", "2",
         "-m", "5G", "-uuid", str(uuid.uuid4()), "-kernel", root / "vmlinuz", "-initrd", root / "initrd.img",
         "-append", "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off norandmaps init_on_alloc=0",
         "-drive", f"file={disk},if=virtio,cache=unsafe", "-serial", f"file:{folder}/console.log", "-device", "virtio-rng",
+        "-drive", f"file={folder / SPARE_FILE},format=raw,if=virtio,cache=unsafe",
         "-netdev", "tap,id=net,ifname=machine,script=no,downscript=no", "-device", "virtio-net,netdev=net,romfile=",
         "-drive", "if=none,id=empty,driver=null-co,read-zeroes=on", "-device", f"nvme,drive=empty,serial={NVME_SERIAL}",
     )  # fmt: skip
@@ -145,14 +149,26 @@ def _bridge(number: int) -> tuple[str, ...]:
     return "link set lo up", bridge, f"address add 192.0.2.{number}/24 dev br0"
 
 
+def _open_switch(stack: ExitStack, built: Path, folder: Path) -> Namespaces:
+    (built / "transcript").write_text("")
+    switch = Namespaces(folder / "switch.log")
+    stack.callback(switch.close)
+    switch.ip(*_bridge(1))
+    return switch
+
+
+@contextmanager
+def open_machine(built: Path, folder: Path) -> Iterator[Shell]:
+    """Boot the machine of `open_site` without its peers."""
+    with ExitStack() as stack:
+        yield _boot(_open_switch(stack, built, folder), built, folder)
+
+
 @contextmanager
 def open_site(built: Path, folder: Path) -> Iterator[Site]:
     """All three have the last release installed, and no node yet. The machine is still booting."""
-    (built / "transcript").write_text("")
     with ExitStack() as stack:
-        switch = Namespaces(folder / "switch.log")
-        stack.callback(switch.close)
-        switch.ip(*_bridge(1))
+        switch = _open_switch(stack, built, folder)
         machine = _boot(switch, built, folder)
         first, third = (_start_peer(stack, switch, built, folder, number) for number in (11, 12))
         yield Site(built, first, machine, third)
