@@ -14,11 +14,13 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
 from ringstead.errors import ClusterDown, ServiceFailed
 from ringstead.node import network
+from ringstead.node.in_place import UNIT, Program
 from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
 from ringstead.node.ownership import give_tree
 from ringstead.node.state import AGENT, COMPUTE, Node
@@ -27,7 +29,6 @@ from ringstead.processes.control import Answer, ask, control_path
 from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
 from ringstead.settings.config import NETWORK_SOCKET, RING_DISKS
 
-UNIT: Final = "ringstead.service"
 NETWORK_UNIT: Final = "ringstead-network.service"
 _RESTART_S_MAX: Final = 120.0
 _HOST_START_S_MAX: Final = 300.0
@@ -112,20 +113,81 @@ def start(node: Node) -> None:
     node.directory.logs_dir.mkdir(exist_ok=True)
     output = node.directory.logs_dir / "node.err"
     output.unlink(missing_ok=True)
+    program = _program(node)
     with output.open("xb") as file:
         process = subprocess.Popen(
-            [sys.executable, "-m", "ringstead", "node", "run"],
+            program.command,
             stdin=subprocess.DEVNULL,
             stdout=file,
             stderr=file,
             start_new_session=True,
-            env={**os.environ, NODE_VARIABLE: str(node.settings.file)},
+            env=program.environment,
         )
     while not _supervisor(node).get("ready"):
         with suppress(subprocess.TimeoutExpired):
             process.wait(_POLL_S)
-            why = output.read_text(errors="replace").strip().rpartition("\n")[2].removeprefix("ringstead: ")
-            raise ServiceFailed(f"the node does not start: {why}")
+            raise _start_failure(node)
+
+
+def _program(node: Node) -> Program:
+    """Return how this command starts a supervisor where systemd does not."""
+    command = [sys.executable, "-m", "ringstead", "node", "run"]
+    return Program(command, {**os.environ, NODE_VARIABLE: str(node.settings.file)}, os.path.realpath("/proc/self/cwd"))
+
+
+def _start_failure(node: Node) -> ServiceFailed:
+    """Return the error for a supervisor that has ended before it was ready, with its last words."""
+    why = f"see `journalctl -u {UNIT}`" if has_unit(node) else "see the output of `ringstead node run`"
+    output = node.directory.logs_dir / "node.err"
+    if not has_unit(node) and output.exists():
+        why = output.read_text(errors="replace").strip().rpartition("\n")[2].removeprefix("ringstead: ")
+    return ServiceFailed(f"the node does not start: {why}")
+
+
+def obstacle_to_restart(node: Node) -> str:
+    """Return why the node can't restart in place, which keeps its disk service running. Empty if it can."""
+    if not node.settings.config.run_compute or not node.compute().ring_address:
+        return "the node's settings have no disk service"
+    try:
+        answer = ask(control_path(node.directory.run_dir, SUPERVISOR), "may_restart")
+    except ClusterDown:
+        return "the node does not answer"
+    if error := str(answer.get("error", "")):
+        return "the node runs an earlier release" if error.startswith("no such operation") else error
+    if _new_groups(node) not in (None, set(answer["groups"])):
+        return "the groups of the node's user have changed"
+    return ""
+
+
+def _new_groups(node: Node) -> set[int] | None:
+    """Return the groups that a new supervisor would get. None if it runs as root, or its user has no name."""
+    owner = node.directory.key_file.stat()
+    if owner.st_uid == 0:
+        return None
+    if os.geteuid() != 0 and not has_unit(node):
+        return {os.getgid(), *os.getgroups()}
+    try:
+        return set(os.getgrouplist(pwd.getpwuid(owner.st_uid).pw_name, owner.st_gid))
+    except KeyError:
+        return None
+
+
+def restart_in_place(node: Node) -> None:
+    """Have the supervisor execute its program anew, and wait until it is ready. Raises RingsteadError."""
+    answer = ask(control_path(node.directory.run_dir, SUPERVISOR), "restart", program=asdict(_program(node)))
+    if error := answer.get("error"):
+        raise ServiceFailed(f"the node was not restarted: {error}")
+    try:
+        handle = pidfd_open(answer["pid"])
+    except ProcessLookupError:
+        raise _start_failure(node) from None
+    try:
+        while not _supervisor(node).get("ready"):
+            has_ended, _, _ = select.select([handle], [], [], _POLL_S)
+            if has_ended:
+                raise _start_failure(node)
+    finally:
+        os.close(handle)
 
 
 def await_host(node: Node) -> None:

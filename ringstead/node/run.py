@@ -1,7 +1,8 @@
 """`ringstead node run`: all services of a node under one supervisor, in the foreground.
 
 It needs no other node to start. It tells systemd when it is ready, starts and stops services as disks and controllers
-come and go, renews the HTTPS certificate, and ends when the node has left the cluster.
+come and go, renews the HTTPS certificate, and ends when the node has left the cluster. It can restart in place: see
+in_place.py.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import structlog
 import trio
 
 from ringstead.errors import ClusterBusy, ClusterDown, ConfigError, RingsteadError, ServiceFailed
+from ringstead.node import in_place
 from ringstead.node.certificates import RENEW_AFTER, is_due, issue_date
 from ringstead.node.controllers import assignment
 from ringstead.node.hosts import compute_address, compute_port
@@ -33,7 +35,7 @@ from ringstead.one_machine.copies import check_node_folder, note_home
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import Shape, remove_stale_sockets
 from ringstead.processes import logs
-from ringstead.processes.control import Answer, ask, control_path, serve_control
+from ringstead.processes.control import Answer, Refused, ask, control_path, serve_control
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
 from ringstead.processes.sockets import is_port_free
 from ringstead.processes.supervisor import ServiceSpec, State, Supervisor
@@ -45,6 +47,8 @@ from storage_node.polling import next_poll
 POLL_S: Final = 1.0
 RENEW_S: Final = RENEW_AFTER.total_seconds()
 CONTROLLER_START_S: Final = 45.0
+COMPUTE_START_S: Final = 60.0
+"""How long an inherited disk service is kept for a host's agent that does not become ready."""
 CERTIFICATE_POLL_S: Final = 5.0
 
 log = structlog.get_logger("ringstead.node")
@@ -52,6 +56,7 @@ log = structlog.get_logger("ringstead.node")
 
 def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[[str], None]) -> None:
     """Run until told to stop. `loads` is as for `ringstead up`. Raises RingsteadError."""
+    inherited = in_place.take_handover()
     if node.left_file.exists():
         raise ConfigError(left_text(node))
     directory = node.directory
@@ -61,7 +66,7 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
     with up.lock(directory), ExitStack() as stack:
         check_port(node.settings.config.listen, node.settings.config.port, "port")
         note_home(directory)
-        remove_stale_sockets(directory)
+        remove_stale_sockets(directory, inherited.name if inherited else "")
         _prepare_keys(node)
         if node.left_file.exists():
             say(left_text(node))
@@ -69,9 +74,13 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
         shape = node.write_services()
         servers = stack.enter_context(up.fork_servers(loads, say))  # late, so that the pages touched above are shared
         logs.set_up(up.SUPERVISOR, file=directory.logs_dir / f"{up.SUPERVISOR}.log")
-        supervisor = Supervisor(_specs(node, shape), {**servers, AGENT: servers["proxy"]} if "proxy" in servers else {})
+        servers = {**servers, AGENT: servers["proxy"]} if "proxy" in servers else {}
+        supervisor = Supervisor(_specs(node, shape), servers, inherited)
+        running = _Running(node, shape, supervisor, notify_socket, say)
         with one_failure():
-            run_until_stopped(_Running(node, shape, supervisor, notify_socket, say).run)
+            run_until_stopped(running.run)
+    if running.successor is not None:
+        in_place.execute(running.successor, supervisor.handover)
 
 
 def _prepare_keys(node: Node) -> None:
@@ -176,7 +185,7 @@ def _specs(node: Node, shape: Shape) -> list[ServiceSpec]:
     if node.settings.config.run_compute:
         specs.append(_host_spec(node, COMPUTE))
         if node.compute().ring_address:  # first to start and last to stop, because guests wait while it is down
-            specs.insert(0, _host_spec(node, RING_DISKS))
+            specs.insert(0, replace(_host_spec(node, RING_DISKS), listens_at=node.compute().nbd_socket))
     command = (sys.executable, "-m", "ringstead", "node", "agent", str(node.settings.file))
     specs.append(ServiceSpec(AGENT, AGENT, command, node.directory.logs_dir / f"{AGENT}.err"))
     cloud = ("xensim", "controller") if simulated else ("controller",)  # first to stop: its answers pass the agent
@@ -212,23 +221,73 @@ class _Running:
         self._certified_keys = set(self._keys().accepted)
         """The cluster keys whose authorities are in the node's certificates."""
         self._changing = trio.Lock()
+        self._ending = Stop()
+        """Set for a stop, and for a restart in place."""
+        self._unit_settings = in_place.unit_settings()
+        self.successor: in_place.Program | None = None
+        """What this process is to execute once `run` has returned."""
 
     async def run(self, stop: Stop) -> None:
         async def ready(_: Mapping[str, Any]) -> Answer:
-            return {"ready": self._ready and not stop.asked, "pid": os.getpid()}
+            return {"ready": self._ready and not self._ending.asked, "pid": os.getpid()}
 
         stop.on_hangup = self._reload
-        operations = up.control_operations(self._supervisor, lambda: _specs(self._node, self._shape), stop)
+        operations = up.control_operations(self._supervisor, lambda: _specs(self._node, self._shape), self._ending)
+        operations |= {
+            "ready": ready,
+            "may_restart": self._may_restart,
+            "restart": self._restart,
+            "restart_controller": self._restart_controller,
+        }
         path = control_path(self._node.directory.run_dir, up.SUPERVISOR)
         async with trio.open_nursery() as nursery:
-            await nursery.start(
-                serve_control, path, {**operations, "ready": ready, "restart_controller": self._restart_controller}
-            )
+            await nursery.start(serve_control, path, operations)
+            nursery.start_soon(self._end_when_asked, stop)
             nursery.start_soon(self._announce, stop)
             nursery.start_soon(self._follow, stop)
             nursery.start_soon(self._renew)
-            await self._supervisor.run(stop)
+            await self._supervisor.run(self._ending)
             nursery.cancel_scope.cancel()
+
+    async def _end_when_asked(self, stop: Stop) -> None:
+        """Stop all services once that is asked for. It turns a restart that has begun into a stop."""
+        await stop.wait()
+        self.successor = None
+        self._supervisor.keeps = ""
+        self._ending.set()
+
+    async def _may_restart(self, _: Mapping[str, Any]) -> Answer:
+        """Answer with the groups of this process, which a restart in place keeps. Raises Refused if none is possible."""
+        service = self._supervisor.services.get(RING_DISKS)
+        if service is None or service.state is not State.READY:
+            raise Refused("the disk service does not run")
+        if not self._ready or self._ending.asked:
+            raise Refused("the node is starting or stopping")
+        if self._notify_socket and in_place.unit_settings() != self._unit_settings:
+            raise Refused("the node's systemd unit has changed")
+        return {"groups": [os.getgid(), *os.getgroups()]}
+
+    async def _restart(self, request: Mapping[str, Any]) -> Answer:
+        """Begin a restart in place. Without systemd, the request says how to start the next supervisor."""
+        await self._may_restart(request)
+        if self._notify_socket:
+            self.successor = in_place.own_program(self._notify_socket)
+        else:
+            self.successor = in_place.Program(**request["program"])
+        log.info("the node restarts in place")
+        self._notify("RELOADING=1")
+        self._supervisor.keeps = RING_DISKS
+        self._ending.set()
+        return {"pid": os.getpid()}
+
+    async def _replace_disk_service(self) -> None:
+        """Replace an inherited disk service, once the host's agent is there to resume the guests that QEMU pauses."""
+        service = self._supervisor.services.get(RING_DISKS)
+        if service is None or not service.is_inherited:
+            return
+        with trio.move_on_after(COMPUTE_START_S):
+            await self._supervisor.services[COMPUTE].until_ready_or_dead()
+        await service.replace_inherited()
 
     async def _announce(self, stop: Stop) -> None:
         """Once the services are up, write the credentials and report that the node is ready; later, that it stops."""
@@ -244,6 +303,7 @@ class _Running:
             if service := self._supervisor.services.get(name):
                 await up.await_api(service, self._say)
         settle()
+        await self._replace_disk_service()
         self._ready = True
         self._notify("READY=1")
         self._say(f"{node.member} serves at {node.url(node.settings.config.port)}; logs: {node.directory.logs_dir}")

@@ -28,7 +28,6 @@ Invariant: nothing in `devices/` is ever made, moved or removed here.
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import secrets
 from dataclasses import dataclass
@@ -479,12 +478,12 @@ def write_shape(directory: DataDirectory, shape: Shape) -> None:
     write_private(directory.shape_file, "\n".join(lines) + "\n")
 
 
-def remove_stale_sockets(directory: DataDirectory) -> None:
-    """Sockets of processes that died; called with the supervisor's lock held."""
+def remove_stale_sockets(directory: DataDirectory, running: str = "") -> None:
+    """Remove the sockets of all services but `running`. Call it with the supervisor's lock held."""
     for pattern in ("*.sock", "*.control", "*.changes", "*.collector", "*.relay"):
         for path in directory.run_dir.glob(pattern):
-            with contextlib.suppress(FileNotFoundError):
-                path.unlink()
+            if path.stem != running:
+                path.unlink(missing_ok=True)
 
 
 assert BACKGROUND_WRITER_FIRST > PROXY_WRITER_FIRST + WORKERS_MAX

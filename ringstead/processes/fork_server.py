@@ -53,7 +53,8 @@ _FIRST_ANSWER_S: Final = 30.0
 _ANSWER_S: Final = 5.0
 """Like `_FIRST_ANSWER_S`, once it has answered: meanwhile the supervisor hears nobody."""
 PASSED_FD: Final = 3
-"""Where a service finds the one file that it is given beside the standard ones."""
+"""Where a service finds the first file that it is given beside the standard ones. The next one follows it."""
+_PASSED_COUNT_MAX: Final = 2
 _GO: Final = b"g"
 _PID = Struct("<i")
 
@@ -92,11 +93,13 @@ class ForkServer:
         ours.settimeout(_FIRST_ANSWER_S)
         return cls(ours, pid)
 
-    def spawn(self, command: Sequence[str], output: int, passed: int, environment: Mapping[str, str]) -> ForkedProcess:
+    def spawn(
+        self, command: Sequence[str], output: int, passed: Sequence[int], environment: Mapping[str, str]
+    ) -> ForkedProcess:
         """Start `python -m MODULE ARGUMENTS` as a child of this process, in a process group of its own.
 
-        Its standard output and error go to `output`; `passed` is open in it as PASSED_FD; `environment` comes on top of what
-        this process had when the server started. Raises ForkServerGone, and then nothing was started.
+        Its standard output and error go to `output`; `passed` are open in it from PASSED_FD on; `environment` comes on
+        top of what this process had when the server started. Raises ForkServerGone, and then nothing was started.
         """
         request = json.dumps({"command": list(command), "environment": dict(environment)}).encode()
         if not self.pid or not is_module_command(command) or len(request) > _REQUEST_BYTES_MAX:
@@ -104,7 +107,7 @@ class ForkServer:
         word_read, word_write = os.pipe2(os.O_CLOEXEC)
         try:
             become_subreaper()
-            socket.send_fds(self._connection, [request], [word_read, output, passed])
+            socket.send_fds(self._connection, [request], [word_read, output, *passed])
             answer = self._connection.recv(_PID.size)
             if len(answer) != _PID.size:
                 raise OSError("the fork server has exited")
@@ -241,7 +244,7 @@ def _run_server(connection: socket.socket, supervisor: int, load: Callable[[], N
 
 def _serve(connection: socket.socket, program: Mapping[str, tuple[int, int]]) -> None:
     while True:
-        request, descriptors, _, _ = socket.recv_fds(connection, _REQUEST_BYTES_MAX, 3)
+        request, descriptors, _, _ = socket.recv_fds(connection, _REQUEST_BYTES_MAX, 2 + _PASSED_COUNT_MAX)
         if not request:
             return
         pid = -1
@@ -289,7 +292,7 @@ def _become_service(request: dict[str, object], descriptors: Sequence[int]) -> N
     code = 1
     try:
         os.setpgid(0, 0)
-        word, output, passed = descriptors
+        word, output, *passed = descriptors
         if os.read(word, 1) != _GO:
             os._exit(0)
         command, environment = request["command"], request["environment"]
@@ -308,13 +311,14 @@ def _become_service(request: dict[str, object], descriptors: Sequence[int]) -> N
         os._exit(code)
 
 
-def _arrange_descriptors(output: int, passed: int) -> None:
-    """Nothing open but 0 (/dev/null), 1 and 2 (`output`) and PASSED_FD."""
+def _arrange_descriptors(output: int, passed: Sequence[int]) -> None:
+    """Leave nothing open but 0 (/dev/null), 1 and 2 (`output`), and `passed` from PASSED_FD on."""
     null = os.open(os.devnull, os.O_RDONLY)
-    aside = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, PASSED_FD + 1) for descriptor in (null, output, passed)]
-    for descriptor, number in zip((aside[0], aside[1], aside[1], aside[2]), (0, 1, 2, PASSED_FD), strict=True):
+    wanted = (null, output, output, *passed)
+    aside = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, len(wanted)) for descriptor in wanted]
+    for number, descriptor in enumerate(aside):
         os.dup2(descriptor, number)
-    close_others(0, 1, 2, PASSED_FD)
+    close_others(*range(len(wanted)))
 
 
 def _run_module(module: str, arguments: Sequence[str]) -> int:

@@ -13,7 +13,7 @@ finish their requests while the devices are still there.
 
 Invariants:
 - Every process is started by the main thread, since its life is tied to that thread's.
-- `run` returns, or raises, only when no child is left.
+- `run` returns, or raises, only when no child is left, but for one that it was told to keep.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ import trio
 
 from ringstead.errors import ServiceFailed
 from ringstead.processes.fork_server import PASSED_FD, ForkedProcess, ForkServer, ForkServerGone
+from ringstead.processes.held_socket import LISTENER_VARIABLE, HeldSocket
 from ringstead.processes.life import PARENT_VARIABLE, READY_LINE, READY_VARIABLE, Stop
 from ringstead.processes.liveness import is_suspended
 from ringstead.processes.pidfd import pidfd_open
@@ -41,6 +42,10 @@ from ringstead.processes.restart import HOPELESS_DEATHS, RestartPolicy
 
 STOP_S: Final = 20.0
 """How long a service may take to stop after SIGTERM before it is killed."""
+REPLACE_S: Final = 2.0
+"""How long a service may take to make way for its successor before it is killed. Its clients wait meanwhile."""
+BACKLOG_DELAY_S_MAX: Final = 2.0
+"""A service that keeps dying, and is started again later than this, loses its socket. Its clients are then refused."""
 RETRY_S: Final = 10.0
 """How soon a service that came while the others ran, and does not start, is tried again."""
 ERROR_FILE_BYTES_MAX: Final = 1024**2
@@ -74,6 +79,18 @@ class ServiceSpec:
     """Puts it into another PID namespace. Entered around each start, it gives words to put before the command."""
     before_stop: Callable[[], Awaitable[None]] | None = field(default=None, compare=False)
     """When everything stops, this is awaited before the services of its kind do. It raises nothing."""
+    listens_at: Path | None = None
+    """A Unix socket that the supervisor holds, and passes to each of its processes."""
+
+
+@dataclass(frozen=True)
+class Handover:
+    """A service that runs on while this process executes another supervisor."""
+
+    name: str
+    pid: int
+    listener: int
+    """The descriptor of its held socket."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +109,9 @@ class ServiceStatus:
 
 
 class Supervised:
-    def __init__(self, spec: ServiceSpec, fork_server: ForkServer | None = None) -> None:
+    def __init__(
+        self, spec: ServiceSpec, fork_server: ForkServer | None = None, handover: Handover | None = None
+    ) -> None:
         self.spec = spec
         self._fork_server = fork_server
         self.state = State.DOWN
@@ -100,10 +119,20 @@ class Supervised:
         self.deaths = 0
         self.last_words = ""
         self._policy = RestartPolicy()
+        self._socket = HeldSocket(spec.listens_at, handover and handover.listener) if spec.listens_at else None
+        self._inherited = ForkedProcess(handover.pid) if handover else None
+        """The process that an earlier supervisor has started, until it ends."""
+        self._is_replaced = False
+        self._is_handed_over = False
         self._hold = False
         self._stop = False
         self._ready_since: float | None = None
         self._changed = trio.Event()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether an earlier supervisor has started its process."""
+        return self._inherited is not None
 
     def status(self) -> ServiceStatus:
         spec, suspended = self.spec, is_suspended(self.pid)
@@ -114,12 +143,15 @@ class Supervised:
         was_ready = False
         while not self._stop:
             if self._hold:
+                self._close_socket()
                 self._set(State.HELD)
                 await self._wait_for_change()
                 continue
             await self._live()
             was_ready = was_ready or self._ready_since is not None
-            if not self._wanted():
+            is_planned = not self._wanted()
+            self._is_replaced = False
+            if is_planned:
                 continue
             ready_for_s = 0.0 if self._ready_since is None else trio.current_time() - self._ready_since
             delay_s = self._policy.delay_s(ready_for_s)
@@ -127,13 +159,21 @@ class Supervised:
                 raise ServiceFailed(f"{self.spec.name} does not start: {self.last_words or 'it said nothing'}")
             self._set(State.DOWN)
             log.warning("service will be started again", name=self.spec.name, delay_s=delay_s)
+            if delay_s > BACKLOG_DELAY_S_MAX:
+                self._close_socket()
             with trio.move_on_after(delay_s):
                 await self._wait_for_change()
+        self._close_socket()
         self._set(State.DOWN)
 
     async def until_ready(self) -> None:
         """Wait until it is ready, held or stopping for good."""
         while self.state not in (State.READY, State.HELD) and not self._stop:
+            await self._wait_for_change()
+
+    async def until_ready_or_dead(self) -> None:
+        """Wait as `until_ready` does, but only until its first death."""
+        while self.state not in (State.READY, State.HELD) and not self._stop and not self.deaths:
             await self._wait_for_change()
 
     async def until_down(self) -> None:
@@ -166,11 +206,44 @@ class Supervised:
         self.send(signal.SIGTERM)
         self._wake()
 
+    def hand_over(self) -> Handover | None:
+        """Let its process outlive `run`, which the caller cancels next. None unless it is ready and has a socket."""
+        listener = self._socket.listener if self._socket else None
+        if self.state is not State.READY or listener is None:
+            return None
+        self._is_handed_over = True
+        return Handover(self.spec.name, self.pid, listener.detach())
+
+    async def replace_inherited(self) -> None:
+        """If an earlier supervisor has started its process, end that with SIGHUP. The next one starts at once."""
+        if self._inherited is None or self.state is not State.READY:
+            return
+        self._is_replaced = True
+        self.send(signal.SIGHUP)
+        self._set(State.STOPPING)
+        with trio.move_on_after(REPLACE_S):
+            while self._inherited is not None:
+                await self._wait_for_change()
+        if self._inherited is not None:
+            log.warning("service does not make way and is killed", name=self.spec.name)
+            self.send(signal.SIGKILL)
+
+    def _close_socket(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+
     def _wanted(self) -> bool:
-        return not (self._stop or self._hold)
+        return not (self._stop or self._hold or self._is_replaced)
 
     async def _live(self) -> None:
         """One process from its start to its end."""
+        if self._inherited is not None:
+            log.info("service inherited", name=self.spec.name, child=self._inherited.pid)
+            self._ready_since = trio.current_time()
+            self._set(State.READY)
+            await self._follow(self._inherited)
+            self._inherited = None
+            return
         self._ready_since = None
         self._set(State.STARTING)
         ready_read, ready_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
@@ -182,18 +255,25 @@ class Supervised:
             return
         finally:
             os.close(ready_write)
-        self.pid = process.pid
         log.info("service started", name=self.spec.name, child=process.pid)
+        try:
+            await self._follow(process, ready_read)
+        finally:
+            os.close(ready_read)
+
+    async def _follow(self, process: subprocess.Popen[bytes] | ForkedProcess, ready_read: int | None = None) -> None:
+        """Wait for the end of a process, and meanwhile for its ready line."""
+        self.pid = process.pid
         ended = pidfd_open(process.pid)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._watch_ready, ready_read)
+                if ready_read is not None:
+                    nursery.start_soon(self._watch_ready, ready_read)
                 await trio.lowlevel.wait_readable(ended)
                 nursery.cancel_scope.cancel()
         finally:
             os.close(ended)
-            os.close(ready_read)
-            if process.poll() is None:  # cancelled: the supervisor is ending in disorder
+            if not self._is_handed_over and process.poll() is None:  # cancelled: the supervisor is ending in disorder
                 process.kill()
                 process.wait()
             self.pid = 0
@@ -206,14 +286,18 @@ class Supervised:
         os.set_blocking(ready_write, True)
         within = self.spec.within
         parent = {PARENT_VARIABLE: "0" if within else str(os.getpid())}  # 0 is a parent outside the namespace
+        passed = {READY_VARIABLE: ready_write}
+        listener = self._socket.listen() if self._socket else None
+        if listener is not None:
+            passed[LISTENER_VARIABLE] = listener
         with (
             error_file.open("wb" if too_long else "ab") as errors,
             within() if within else contextlib.nullcontext(()) as prefix,
         ):
             if self._fork_server is not None:
-                environment = {**parent, READY_VARIABLE: str(PASSED_FD)}
+                environment = parent | {name: str(number) for number, name in enumerate(passed, PASSED_FD)}
                 try:
-                    return self._fork_server.spawn(self.spec.command, errors.fileno(), ready_write, environment)
+                    return self._fork_server.spawn(self.spec.command, errors.fileno(), [*passed.values()], environment)
                 except ForkServerGone:
                     log.warning("started as a program of its own: there is no fork server", name=self.spec.name)
             return subprocess.Popen(
@@ -221,9 +305,9 @@ class Supervised:
                 stdin=subprocess.DEVNULL,
                 stdout=errors,
                 stderr=errors,
-                pass_fds=(ready_write,),
+                pass_fds=tuple(passed.values()),
                 process_group=0,
-                env={**os.environ, **parent, READY_VARIABLE: str(ready_write)},
+                env={**os.environ, **parent, **{name: str(number) for name, number in passed.items()}},
             )
 
     async def _watch_ready(self, ready_read: int) -> None:
@@ -262,10 +346,21 @@ class Supervised:
 class Supervisor:
     """Services of several kinds, in the order in which they start."""
 
-    def __init__(self, specs: Sequence[ServiceSpec], fork_servers: Mapping[str, ForkServer] = {}) -> None:
+    def __init__(
+        self,
+        specs: Sequence[ServiceSpec],
+        fork_servers: Mapping[str, ForkServer] = {},
+        inherited: Handover | None = None,
+    ) -> None:
         """Services of a kind that has a fork server share the memory of their program. Who made the servers closes them."""
         self._fork_servers = fork_servers
-        self.services = {spec.name: self._supervised(spec) for spec in specs}
+        self.services = {spec.name: self._supervised(spec, inherited) for spec in specs}
+        if inherited is not None and inherited.name not in self.services:
+            _end_unwanted(inherited)
+        self.keeps = ""
+        """The name of a service of the first kind that is to run on after `run`, if it is ready then."""
+        self.handover: Handover | None = None
+        """What `run` has kept."""
         self.started = trio.Event()
         """Everything was ready once."""
         self._kinds = list(dict.fromkeys(spec.kind for spec in specs))
@@ -317,8 +412,9 @@ class Supervisor:
         await service.until_down()
         service.release()
 
-    def _supervised(self, spec: ServiceSpec) -> Supervised:
-        return Supervised(spec, self._fork_servers.get(spec.kind))
+    def _supervised(self, spec: ServiceSpec, inherited: Handover | None = None) -> Supervised:
+        is_inherited = inherited is not None and inherited.name == spec.name
+        return Supervised(spec, self._fork_servers.get(spec.kind), inherited if is_inherited else None)
 
     async def _run_later(self, service: Supervised) -> None:
         """Run a service that came while the others ran: one that does not come up does not bring them down."""
@@ -361,6 +457,11 @@ class Supervisor:
     async def _stop_all(self) -> None:
         for kind in reversed(self._kinds):
             members = self._of_kind(kind)
+            kept = self.services.get(self.keeps)
+            if kept is not None and kept in members:
+                self.handover = kept.hand_over()
+                if self.handover is not None:
+                    members.remove(kept)
             for service in members:
                 if service.spec.before_stop is not None:
                     await service.spec.before_stop()
@@ -379,6 +480,14 @@ class Supervisor:
 
     def _of_kind(self, kind: str) -> list[Supervised]:
         return [service for service in self.services.values() if service.spec.kind == kind]
+
+
+def _end_unwanted(inherited: Handover) -> None:
+    """Kill an inherited service that the settings no longer have, and close its socket."""
+    os.close(inherited.listener)
+    process = ForkedProcess(inherited.pid)
+    process.kill()
+    process.wait()
 
 
 def _last_line(path: Path) -> str:

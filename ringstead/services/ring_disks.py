@@ -3,13 +3,18 @@
 It is a process of its own, so that guests keep their disks while the agent restarts. It reads the agent's settings file,
 so an upgraded host needs no new file, and an earlier release finds none that it would refuse. It imports neither libvirt
 nor the object store.
+
+SIGHUP ends it like SIGTERM, but sooner: a successor follows at once.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+import trio
+
 from ringstead.errors import ConfigError
+from ringstead.processes.held_socket import take_listener
 from ringstead.processes.host_notes import note_host
 from ringstead.processes.life import Stop
 from ringstead.services.compute import master_key_loader, serve_host
@@ -25,6 +30,13 @@ async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], 
         raise ConfigError("this host has no disk service; it needs QEMU, and the setting `listen` or `ring_listen`")
     config.check_nbd_socket()
     node_list = TlsFiles(config.cluster_key_file).node_list
+    replaced = trio.Event()
+
+    def make_way() -> None:
+        replaced.set()
+        stop.set()
+
+    stop.on_hangup = make_way
     settings = DiskServiceSettings(
         config.host,
         config.data_dir,
@@ -33,6 +45,8 @@ async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], 
         config.boot_file,
         node_list,
         load_master_keys=master_key_loader(config),
+        nbd_listener=take_listener(),
+        is_replaced=replaced.is_set,
     )
 
     def started() -> None:

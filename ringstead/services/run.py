@@ -124,6 +124,12 @@ def _load_node() -> None:
     installed_version()
 
 
+def _load_host() -> None:
+    """Import the disk service too. Guests wait while it starts."""
+    _load_node()
+    import ringstead.services.ring_disks  # noqa: F401
+
+
 LOADS: Mapping[str, Callable[[], None]] = {
     "storage": _load_storage,
     "daemons": _load_others,
@@ -134,6 +140,8 @@ LOADS: Mapping[str, Callable[[], None]] = {
 """Each service's preload: imports what one of that kind needs, opens nothing and starts no thread."""
 NODE_LOADS: Mapping[str, Callable[[], None]] = dict.fromkeys(LOADS, _load_node)
 """Like `LOADS`, for a node. Its supervisor needs half of it anyway, so one fork server for all takes the least memory."""
+HOST_LOADS: Mapping[str, Callable[[], None]] = dict.fromkeys((*LOADS, RING_DISKS), _load_host)
+"""Like `NODE_LOADS`, for a node that runs servers."""
 
 
 # --------------------------------------------------------------------------------------------------------------- storage

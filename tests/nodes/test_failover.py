@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
+from itertools import pairwise
+from typing import Any
 
 import pytest
 
 from ringstead.one_machine.hosts.namespaces import kill_inside
+from ringstead.processes.control import ask, control_path
+from ringstead.processes.liveness import SUPERVISOR
+from ringstead.settings.config import RING_DISKS
+from scheduler.libvirt.agent.servers.clocks import LAG_S_MIN
 from tests.nodes.checker import Checker
 from tests.nodes.cloud_site import FLOATING, SERVER, CloudNode, CloudSite, open_cloud_site
 from tests.support.hosts import needs_hosts
+from tests.support.operator import Session
 from tests.support.sizes import full_size_only
 from tests.support.waiting import until
 
@@ -23,6 +31,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, pytest.mark.ti
 ADDRESS = "10.231.0.100"
 """The cluster's."""
 GUEST_S_MAX, API_S_MAX, AWAY_S = 45, 30, 120
+GAP_S_MAX = 5.0
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 
 
@@ -190,15 +199,90 @@ def test_a_node_with_many_guests_and_a_standby_dies(site: CloudSite) -> None:
         until(lambda: sum(len(node.guests()) for node in site.nodes) == 1 + len(names), "all guests run")
 
 
+class SyncedWrites:
+    """Has the guest write and sync in a loop. It is timed here, because a paused guest's clock hides the pause."""
+
+    def __init__(self, guest: Session) -> None:
+        self.is_ending = False
+        self.gaps_s: dict[str, float] = {}
+        self._guest = guest
+        self._ends_s = [time.monotonic()]
+
+    def run(self) -> None:
+        """Write until `is_ending`. An I/O error raises AssertionError."""
+        while not self.is_ending:
+            self._guest("dd if=/dev/urandom of=/root/busy bs=64k count=4 conv=notrunc,fsync")
+            self._ends_s.append(time.monotonic())
+
+    @contextmanager
+    def timed(self, what: str) -> Iterator[None]:
+        """Note the longest time between two writes, during the block and until the guest has written again."""
+        first = len(self._ends_s) - 1
+        yield
+        wanted = len(self._ends_s) + 10
+        until(lambda: len(self._ends_s) >= wanted, "the guest writes")
+        self.gaps_s[what] = max(later - earlier for earlier, later in pairwise(self._ends_s[first:]))
+        print(f"GAP {what}: {self.gaps_s[what]:.2f} s at load {os.getloadavg()[0]:.1f}")
+
+
+def supervisor(node: CloudNode, operation: str, **arguments: object) -> dict[str, Any]:
+    return ask(control_path(node.state / "run", SUPERVISOR), operation, 60, **arguments)
+
+
+def disk_service(node: CloudNode) -> dict[str, Any]:
+    return next(each for each in supervisor(node, "status")["services"] if each["name"] == RING_DISKS)
+
+
+def has_right_time(guest: Session) -> bool:
+    """Allows for the lag that the host leaves alone, and for whole seconds."""
+    before_s = time.time()
+    return before_s - LAG_S_MIN - 1 <= int(guest("date +%s")) <= time.time() + 1
+
+
 @full_size_only
-def test_a_restart_of_the_node_keeps_its_guest(site: CloudSite) -> None:
-    """It warns of the pause."""
+def test_a_guest_writes_on_through_restarts_and_a_crash(site: CloudSite) -> None:
+    """No write waits five seconds or fails, and the guest's clock is right afterwards."""
+    holder = worst_node(site)
+    with site.session() as guest, ThreadPoolExecutor(1) as pool:
+        before = guest(BOOT_ID)
+        writes = SyncedWrites(guest)
+        writing = pool.submit(writes.run)
+        try:
+            for node in site.nodes:
+                old = disk_service(node)
+                with writes.timed(f"restart of {'the holder' if node is holder else node.name}"):
+                    assert "guests" not in node("node restart")
+                    await_repair(site)
+                new = disk_service(node)
+                assert (new["pid"] != old["pid"], new["state"], new["deaths"]) == (True, "ready", 0)
+            with writes.timed("kill -9"):
+                supervisor(holder, "send", name=RING_DISKS, signal="SIGKILL")
+                await_repair(site)
+        finally:
+            writes.is_ending = True
+            writing.result()
+        assert guest(BOOT_ID) == before
+        assert "I/O error" not in guest("dmesg")
+        until(lambda: has_right_time(guest), "the guest's clock is right", timeout_s=30)
+    assert max(writes.gaps_s.values()) < GAP_S_MAX, writes.gaps_s
+
+
+@full_size_only
+def test_a_failed_restart_leaves_a_node_that_starts(site: CloudSite) -> None:
+    """The guest's long pause ends without an error, and its clock is set."""
+    holder = next(node for node in site.nodes if node.guests())
     with site.session() as guest:
         before = guest(BOOT_ID)
-    assert f"server {SERVER} pauses" in worst_node(site)("node restart")
+        guest("setsid sh -c 'for i in $(seq 50); do date >/root/busy; sync; sleep 0.2; done' >/dev/null 2>&1 &")
+    broken = {"command": ["/bin/false"], "environment": {}, "folder": "/"}
+    pid = supervisor(holder, "restart", program=broken)["pid"]
+    until(lambda: holder.host.run("kill", "-0", str(pid), check=False).returncode, "the supervisor ends", poll_s=0.2)
+    holder("node start")
     await_repair(site)
     with site.session() as guest:
         assert guest(BOOT_ID) == before
+        assert "I/O error" not in guest("dmesg")
+        until(lambda: has_right_time(guest), "the guest's clock is right", timeout_s=30)
 
 
 @full_size_only

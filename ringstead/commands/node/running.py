@@ -22,7 +22,7 @@ from ringstead.one_machine.copies import check_node_folder
 @click.command()
 def run() -> None:
     """Run this node in the foreground. This is for systemd and containers."""
-    from ringstead.services.run import NODE_LOADS
+    from ringstead.services.run import HOST_LOADS, NODE_LOADS
 
     def say(line: str) -> None:
         with suppress(OSError):  # nobody reads it: no reason to stop
@@ -30,7 +30,7 @@ def run() -> None:
 
     node = Node.load(node_file())
     launch.become_owner(node)
-    run_node(node, NODE_LOADS, say)
+    run_node(node, HOST_LOADS if node.settings.config.run_compute else NODE_LOADS, say)
 
 
 @click.command("run-network")
@@ -85,15 +85,22 @@ def restart(controller: bool) -> None:
 
     node.settings.check_certificate()
     check_address(node)
-    warn_of_restart(node)
-    launch.stop(node)
+    obstacle = launch.obstacle_to_restart(node)
+    warn_of_restart(node, obstacle)
+    if obstacle:
+        launch.stop(node)
+    else:
+        check_node_folder(node.directory)
+        click.echo(f"Restarting {node.member}; its disk service is replaced last ...", err=True)
+        launch.restart_in_place(node)
     start_and_say(node)
 
 
 def start_and_say(node: Node) -> None:
     check_node_folder(node.directory)
     check_address(node)
-    click.echo(f"Starting {node.member} ...", err=True)
+    if not launch.is_running(node):
+        click.echo(f"Starting {node.member} ...", err=True)
     launch.start(node)
     config = node.settings.config
     click.echo(

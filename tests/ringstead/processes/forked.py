@@ -42,7 +42,7 @@ class Parent:
         """Start a child that does `what`."""
         command = [sys.executable, "-m", MODULE, "child", what, str(self.folder)]
         with (self.folder / "output").open("ab") as output:
-            return self.server.spawn(command, output.fileno(), self._ready_write, {"TOLD": "a word"})
+            return self.server.spawn(command, output.fileno(), [self._ready_write], {"TOLD": "a word"})
 
     def until_ready(self) -> None:
         """Until the child has said so; without a timeout, which is the test's."""

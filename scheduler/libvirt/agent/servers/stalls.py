@@ -5,7 +5,8 @@ whose disks on the ring have no majority must be paused too: see `scheduler.libv
 
 Idea: each guest in trouble gets a task. It resumes the guest whenever its disks answer, and more slowly if that does not
 help. QEMU repeats the failed requests, which is the one test for room that fits every storage and every quota. libvirt keeps
-the reason for a pause, so the agent stores nothing, and may restart meanwhile.
+the reason for a pause, so the agent stores nothing, and may restart meanwhile. A pause stops the guest's clock, so
+that is set afterwards: see clocks.py.
 
 Invariants:
 - Only a stall is ended, never a user's pause. Whoever else needs the guest paused checks the reason: see `Libvirt.pause`.
@@ -14,6 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -28,6 +30,7 @@ from scheduler.drivers.stalls import Stall, StallReason
 from scheduler.libvirt.agent.connection import Domain, is_stalled
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.ring import ring_of, ring_slots
+from scheduler.libvirt.agent.servers.clocks import advance_clock
 from scheduler.libvirt.agent.servers.takeover import cut_dispossessed
 from scheduler.libvirt.calls.ring import RING_SR, CheckRingDisks, FailRequests
 from scheduler.libvirt.model import Vm, device_name
@@ -44,6 +47,8 @@ DELAY_S_FIRST: Final = 0.01
 DELAY_S_MAX: Final = 5.0
 CALM_S: Final = 2.0
 """A guest that has run for so long has recovered."""
+UNSEEN_S_MAX: Final = 60.0
+"""For how long a guest may have been paused before a running agent noticed it."""
 _NO_ROOM: Final = "storage {} is full; the guest resumes when there is room"
 _STALLS: Final = {
     DiskAccess.NO_MAJORITY: Stall(
@@ -61,19 +66,27 @@ log = structlog.get_logger("scheduler.agent")
 
 
 async def watch_stalls(host: Host) -> None:
-    async def follow(server_id: str) -> None:
+    """Follow each guest that is in trouble until it has recovered, and then set its clock. Runs until cancelled."""
+
+    async def follow(server_id: str, unseen_s: float) -> None:
+        since_s = trio.current_time() - unseen_s
+        resumed = None
         with suppress(HypervisorError, OSError):  # libvirt is away, or the guest has stopped
-            await _follow(host, server_id)
+            resumed = await _follow(host, server_id)
         if host.stalls.pop(server_id) is not None:
             host.changed()
+        if resumed is not None:
+            await advance_clock(host, resumed, trio.current_time() - since_s)
 
+    unseen_s = math.inf
     async with trio.open_nursery() as nursery:
         while True:
             change = host.next_change
             with suppress(HypervisorError):
                 for server_id in await _in_trouble(host) - host.stalls.keys():
                     host.stalls[server_id] = None
-                    nursery.start_soon(follow, server_id)
+                    nursery.start_soon(follow, server_id, unseen_s)
+                unseen_s = UNSEEN_S_MAX
             with trio.move_on_after(WATCH_S):
                 await change.wait()
 
@@ -111,8 +124,9 @@ async def access_of(host: Host, vms: Sequence[Vm], *, fresh: bool) -> dict[str, 
     return {vm.server_id: worst([found[slot.disk_id, vm.server_id] for slot in ring_slots(vm)]) for vm in vms}
 
 
-async def _follow(host: Host, server_id: str) -> None:
-    """Run until the guest has recovered or stopped."""
+async def _follow(host: Host, server_id: str) -> Domain | None:
+    """Run until the guest has recovered or stopped. Return its domain if it was paused, and runs again."""
+    was_stalled = False
     backoff = Backoff(DELAY_S_FIRST, DELAY_S_MAX)
     last = DiskAccess.HELD
     since_s = 0.0
@@ -125,6 +139,7 @@ async def _follow(host: Host, server_id: str) -> None:
         if access is not last:
             last, since_s = access, trio.current_time()
         stalled = await host.libvirt.call(is_stalled, domain)
+        was_stalled = was_stalled or stalled
         if stalled and access in _STALLS:
             _show(host, vm, _STALLS[access])
         action = decide(access, trio.current_time() - since_s, is_stalled=stalled)
@@ -136,13 +151,14 @@ async def _follow(host: Host, server_id: str) -> None:
             await trio.sleep(delay_s)
         elif access is DiskAccess.HELD:
             if await _stays_calm(host, domain):
-                return
+                return domain if was_stalled else None
         else:
             if action is GuestAction.DESTROY:
                 await cut_dispossessed(host, vm)
             elif action is GuestAction.PAUSE:
                 await _pause(host, vm, domain, _STALLS[access])
             await trio.sleep(POLL_S)
+    return None
 
 
 def _show(host: Host, vm: Vm, stall: Stall) -> None:
