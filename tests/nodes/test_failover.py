@@ -276,7 +276,8 @@ def test_a_failed_restart_leaves_a_node_that_starts(site: CloudSite) -> None:
         guest("setsid sh -c 'for i in $(seq 50); do date >/root/busy; sync; sleep 0.2; done' >/dev/null 2>&1 &")
     broken = {"command": ["/bin/false"], "environment": {}, "folder": "/"}
     pid = supervisor(holder, "restart", program=broken)["pid"]
-    until(lambda: holder.host.run("kill", "-0", str(pid), check=False).returncode, "the supervisor ends", poll_s=0.2)
+    is_alive = ("grep", "-qs", "^State:.[RSD]", f"/proc/{pid}/status")
+    until(lambda: holder.host.run(*is_alive, check=False).returncode, "the supervisor ends", poll_s=0.2)
     holder("node start")
     await_repair(site)
     with site.session() as guest:
