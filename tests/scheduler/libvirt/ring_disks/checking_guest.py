@@ -83,6 +83,8 @@ class Guest:
         self.flushed, self.written, self.sent = list(found), list(found), list(found)
         self.is_being_replaced = self.is_replaced = False
         self.flush_count = self.refusal_count = 0
+        self.longest_wait_s = 0.0
+        """Of one request, with all its repetitions."""
         self.scope = trio.CancelScope()
         self._requests, self._cookies, self._asked = {}, count(), trio.Event()
 
@@ -134,7 +136,9 @@ class Guest:
         request = _Request(kind, offset_of(blocks.start), len(blocks) * BLOCK_BYTES, data)
         self._requests[next(self._cookies)] = request
         self._asked.set()
+        asked_s = trio.current_time()
         await request.answered.wait()
+        self.longest_wait_s = max(self.longest_wait_s, trio.current_time() - asked_s)
         if request.error:
             assert self.is_being_replaced, f"the guest got {errno.errorcode[request.error]} for command {kind}"
             await trio.sleep(0.05)

@@ -141,7 +141,7 @@ class FaultRun:
         victims = {"copy": [other], "all": self.hosts.all}.get(target, [self.holder])
         with trio.move_on_after(repair_s_max if target == "copy" else 0.0) as waiting:
             await self.holder.until(all_current)
-        self._pause_s = 0.0
+        self._pause_s = old.longest_wait_s = 0.0
         for host in victims:
             {"kill": host.kill, "freeze": host.freeze, "cut": lambda: self.hosts.cut(host)}[action]()  # noqa: B023
         if target == "takeover":
@@ -161,7 +161,8 @@ class FaultRun:
             check_between(old.flushed, found, old.sent, "after a takeover")
         await self.progress()
         self.pauses_s[f"{action} {target}{' during a repair' * is_during_repair}"].append(self._pause_s)
-        print(f"hit {''.join(host.name for host in victims)}, paused {self._pause_s:.1f} s")
+        names = "".join(host.name for host in victims)
+        print(f"hit {names}, paused {self._pause_s:.1f} s, longest request {old.longest_wait_s:.1f} s")
 
     async def _take_over(self, host):
         self.guest.is_being_replaced = True

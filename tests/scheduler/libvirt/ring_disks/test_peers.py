@@ -8,7 +8,7 @@ import trio
 from scheduler.drivers.replication import FAILOVER_AFTER_S_MIN
 from scheduler.libvirt.pausing import PAUSE_AFTER_S, DiskAccess
 from scheduler.libvirt.ring_disks.calls import ListCopies
-from scheduler.libvirt.ring_disks.peers import OVERLOAD_S_MAX, SILENCE_S, Peer
+from scheduler.libvirt.ring_disks.peers import FIRST_ANSWER_S, OVERLOAD_S_MAX, SILENCE_S, Peer
 
 
 async def ask(call):
@@ -56,3 +56,16 @@ async def test_an_overloaded_host_notices_a_cut_before_a_failover(mock_clock):
         await ask(call)
     assert trio.current_time() == SILENCE_S + OVERLOAD_S_MAX
     assert trio.current_time() + PAUSE_AFTER_S[DiskAccess.NO_MAJORITY] < FAILOVER_AFTER_S_MIN
+
+
+async def test_guests_wait_only_briefly_for_a_host_that_was_never_heard(autojump_clock):
+    """A new service would otherwise wait out the silence of each dead host."""
+
+    async def call(name, address, call, heartbeat):
+        await trio.sleep_forever()
+
+    peer = Peer("uuid", "n2", "192.0.2.2:1", SimpleNamespace(call=call), lambda: None)
+    await peer.refresh_in_a_hurry()
+    await peer.refresh_in_a_hurry()
+    assert trio.current_time() == FIRST_ANSWER_S
+    assert not peer.is_silent
