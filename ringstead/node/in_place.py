@@ -11,15 +11,18 @@ Invariant: later releases read that variable, so its form stays.
 from __future__ import annotations
 
 import os
+import select
+import signal
 import sys
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NoReturn
 
 from ringstead.errors import ServiceFailed
-from ringstead.processes.supervisor import Handover
+from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
+from ringstead.processes.supervisor import STOP_S, Handover
 
 UNIT: Final = "ringstead.service"
 UNIT_FOLDERS: Final = tuple(Path(root, "systemd/system") for root in ("/etc", "/run", "/lib", "/usr/lib"))
@@ -64,11 +67,24 @@ def execute(program: Program, handover: Handover | None) -> NoReturn:
         raise ServiceFailed(f"cannot run {program.command[0]}: {error.strerror}") from error
 
 
-def take_handover() -> Handover | None:
-    """Return what the previous program of this process has left running, if anything."""
+@contextmanager
+def inheritance() -> Iterator[Handover | None]:
+    """Provide what the previous program of this process has left running, if anything.
+
+    If that still runs at the block's end, the node has failed to start. It is then stopped in order, because the other hosts
+    would take a kill for this host's failure, and restart its servers.
+    """
     words = os.environ.pop(_HANDOVER_VARIABLE, "").split()
     if not words:
-        return None
+        yield None
+        return
     name, pid, listener = words
     os.set_inheritable(int(listener), False)
-    return Handover(name, int(pid), int(listener))
+    process = pidfd_open(int(pid))
+    try:
+        yield Handover(name, int(pid), int(listener))
+    finally:
+        with suppress(ProcessLookupError):
+            pidfd_send_signal(process, signal.SIGTERM)
+        select.select([process], [], [], STOP_S)
+        os.close(process)

@@ -38,7 +38,7 @@ from ringstead.processes import logs
 from ringstead.processes.control import Answer, Refused, ask, control_path, serve_control
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
 from ringstead.processes.sockets import is_port_free
-from ringstead.processes.supervisor import ServiceSpec, State, Supervisor
+from ringstead.processes.supervisor import Handover, ServiceSpec, State, Supervisor
 from ringstead.rings.in_force import load_ring
 from ringstead.settings.cluster_key import cluster_keys, write_private
 from ringstead.settings.config import RING_DISKS, split_port
@@ -56,7 +56,16 @@ log = structlog.get_logger("ringstead.node")
 
 def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[[str], None]) -> None:
     """Run until told to stop. `loads` is as for `ringstead up`. Raises RingsteadError."""
-    inherited = in_place.take_handover()
+    with in_place.inheritance() as inherited:
+        running = _run(node, loads, say, inherited)
+    if running is not None and running.successor is not None:
+        in_place.execute(running.successor, running.handover)
+
+
+def _run(
+    node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[[str], None], inherited: Handover | None
+) -> _Running | None:
+    """Run the services until they have stopped. Returns None if the node has left its cluster before they began."""
     if node.left_file.exists():
         raise ConfigError(left_text(node))
     directory = node.directory
@@ -70,7 +79,7 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
         _prepare_keys(node)
         if node.left_file.exists():
             say(left_text(node))
-            return
+            return None
         shape = node.write_services()
         servers = stack.enter_context(up.fork_servers(loads, say))  # late, so that the pages touched above are shared
         logs.set_up(up.SUPERVISOR, file=directory.logs_dir / f"{up.SUPERVISOR}.log")
@@ -79,8 +88,7 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
         running = _Running(node, shape, supervisor, notify_socket, say)
         with one_failure():
             run_until_stopped(running.run)
-    if running.successor is not None:
-        in_place.execute(running.successor, supervisor.handover)
+    return running
 
 
 def _prepare_keys(node: Node) -> None:
@@ -226,6 +234,11 @@ class _Running:
         self._unit_settings = in_place.unit_settings()
         self.successor: in_place.Program | None = None
         """What this process is to execute once `run` has returned."""
+
+    @property
+    def handover(self) -> Handover | None:
+        """The disk service, if it runs on for the successor."""
+        return self._supervisor.handover
 
     async def run(self, stop: Stop) -> None:
         async def ready(_: Mapping[str, Any]) -> Answer:

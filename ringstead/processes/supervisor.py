@@ -13,7 +13,7 @@ finish their requests while the devices are still there.
 
 Invariants:
 - Every process is started by the main thread, since its life is tied to that thread's.
-- `run` returns, or raises, only when no child is left, but for one that it was told to keep.
+- `run` returns, or raises, only when no child is left, but for one that it keeps or has inherited.
 """
 
 from __future__ import annotations
@@ -119,7 +119,8 @@ class Supervised:
         self.deaths = 0
         self.last_words = ""
         self._policy = RestartPolicy()
-        self._socket = HeldSocket(spec.listens_at, handover and handover.listener) if spec.listens_at else None
+        listener = handover.listener if handover else None
+        self._socket = HeldSocket(spec.listens_at, listener) if spec.listens_at else None
         self._inherited = ForkedProcess(handover.pid) if handover else None
         """The process that an earlier supervisor has started, until it ends."""
         self._is_replaced = False
@@ -273,7 +274,8 @@ class Supervised:
                 nursery.cancel_scope.cancel()
         finally:
             os.close(ended)
-            if not self._is_handed_over and process.poll() is None:  # cancelled: the supervisor is ending in disorder
+            runs_on = self._is_handed_over or process is self._inherited
+            if not runs_on and process.poll() is None:  # cancelled: the supervisor is ending in disorder
                 process.kill()
                 process.wait()
             self.pid = 0

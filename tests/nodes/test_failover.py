@@ -31,6 +31,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, pytest.mark.ti
 ADDRESS = "10.231.0.100"
 """The cluster's."""
 GUEST_S_MAX, API_S_MAX, AWAY_S = 45, 30, 120
+SETTINGS = "/etc/ringstead/node.toml"
+RING_PORT = 6301
 GAP_S_MAX = 5.0
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 
@@ -269,15 +271,17 @@ def test_a_guest_writes_on_through_restarts_and_a_crash(site: CloudSite) -> None
 
 @full_size_only
 def test_a_failed_restart_leaves_a_node_that_starts(site: CloudSite) -> None:
-    """The guest's long pause ends without an error, and its clock is set."""
+    """The guest is not restarted elsewhere. Its long pause ends without an error, and its clock is set."""
     holder = next(node for node in site.nodes if node.guests())
     with site.session() as guest:
         before = guest(BOOT_ID)
-        guest("setsid sh -c 'for i in $(seq 50); do date >/root/busy; sync; sleep 0.2; done' >/dev/null 2>&1 &")
-    broken = {"command": ["/bin/false"], "environment": {}, "folder": "/"}
-    pid = supervisor(holder, "restart", program=broken)["pid"]
-    is_alive = ("grep", "-qs", "^State:.[RSD]", f"/proc/{pid}/status")
-    until(lambda: holder.host.run(*is_alive, check=False).returncode, "the supervisor ends", poll_s=0.2)
+        guest("setsid sh -c 'for i in $(seq 300); do date >/root/busy; sync; sleep 0.2; done' >/dev/null 2>&1 &")
+    settings = holder.host.run("cat", SETTINGS).stdout
+    holder.host.run("sed", "-i", "-e", f"1i port = {RING_PORT}", "-e", "/^port *=/d", SETTINGS)  # it is in use
+    try:
+        assert "the node does not start: port" in holder("node restart", 1)
+    finally:
+        holder.host.run("sh", "-c", f"cat >{SETTINGS}", input=settings)
     holder("node start")
     await_repair(site)
     with site.session() as guest:

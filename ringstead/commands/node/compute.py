@@ -103,7 +103,7 @@ def _apply(node: Node, text: str, settings: NodeSettings) -> None:
     os.chown(file, before.st_uid, before.st_gid)
     file.chmod(before.st_mode)
     if launch.is_running(node):
-        warn_of_restart(node)
+        warn_of_restart(node, "its role changes")
         launch.stop(node)
         start_and_say(replace(node, settings=settings))
 

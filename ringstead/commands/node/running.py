@@ -10,13 +10,14 @@ from typing import Final
 
 import click
 
-from ringstead.errors import UsageError
+from ringstead.errors import ServiceFailed, UsageError
 from ringstead.node import launch, network
 from ringstead.node.keys.standing import admit_command, unlisted_file
 from ringstead.node.location import node_file
 from ringstead.node.run import check_address, run_node
 from ringstead.node.state import AGENT, Node
 from ringstead.one_machine.copies import check_node_folder
+from ringstead.settings.config import RING_DISKS
 
 
 @click.command()
@@ -70,7 +71,7 @@ def stop() -> None:
 @click.command()
 @click.option("--controller", is_flag=True, help="Start, restart or stop only the controller, as node.toml says.")
 def restart(controller: bool) -> None:
-    """Check node.toml, then stop and start this node. It warns first if that interrupts clients."""
+    """Check node.toml, then restart this node. It warns first if that interrupts clients."""
     node = Node.load(node_file())
     is_off = node.runs_controller and node.settings.tables.get("controller", {}).get("failover") == "off"
     if is_off and node.assignment.failover == "automatic":
@@ -91,9 +92,20 @@ def restart(controller: bool) -> None:
         launch.stop(node)
     else:
         check_node_folder(node.directory)
+        _check_program()
         click.echo(f"Restarting {node.member}; its disk service is replaced last ...", err=True)
         launch.restart_in_place(node)
     start_and_say(node)
+
+
+def _check_program() -> None:
+    """Import what a host's supervisor needs, while the old one still serves. Raises ServiceFailed."""
+    from ringstead.services.run import HOST_LOADS
+
+    try:
+        HOST_LOADS[RING_DISKS]()
+    except ImportError as error:
+        raise ServiceFailed(f"the node was not restarted, because this installation is broken: {error}") from error
 
 
 def start_and_say(node: Node) -> None:

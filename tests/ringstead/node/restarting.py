@@ -1,6 +1,7 @@
 """A supervisor with one forked service at the socket SOCKET, which restarts in place into COMMAND.
 
 Usage: restarting.py SOCKET [COMMAND...]. Each program prints its own pid, and that of the service that answers.
+With the COMMAND `fail` it gives up at once.
 """
 
 import os
@@ -14,7 +15,7 @@ from ringstead.node import in_place
 from ringstead.processes import logs
 from ringstead.processes.fork_server import ForkServer
 from ringstead.processes.life import Stop
-from ringstead.processes.supervisor import ServiceSpec, Supervisor
+from ringstead.processes.supervisor import Handover, ServiceSpec, Supervisor
 
 
 def report(path: Path) -> None:
@@ -37,8 +38,9 @@ async def supervise(supervisor: Supervisor, path: Path) -> None:
         stop.set()
 
 
-def main(path: Path, command: list[str]) -> None:
-    inherited = in_place.take_handover()
+def main(path: Path, command: list[str], inherited: Handover | None) -> None:
+    if command == ["fail"]:
+        sys.exit(1)
     server = ForkServer.start(lambda: None)
     logs.set_up("supervisor", file=path.with_name("supervisor.log"))
     greeter = (sys.executable, "-m", "tests.ringstead.processes.greeter")
@@ -52,4 +54,5 @@ def main(path: Path, command: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), sys.argv[2:])
+    with in_place.inheritance() as inherited:
+        main(Path(sys.argv[1]), sys.argv[2:], inherited)

@@ -44,6 +44,13 @@ def test_a_program_that_fails_leaves_no_service_behind(command, broken):
         assert select.select([service], [], [], 30)[0]
 
 
+def test_a_supervisor_that_gives_up_stops_the_service_in_order(command):
+    """After a kill, the host's servers would fail over."""
+    done = subprocess.run([*command, *command, "fail"], cwd=ROOT, capture_output=True, check=False)
+    assert done.returncode == 1
+    assert Path(command[-1]).with_name("first.err").read_text() == "stopped in order\n"
+
+
 def test_a_drop_in_changes_the_unit(tmp_path):
     (tmp_path / UNIT).write_text("[Service]\n")
     before = unit_settings((tmp_path,))
