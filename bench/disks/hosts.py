@@ -21,14 +21,13 @@ from typing import Any, Final
 import trio
 
 from bench.systems.base import SystemFailed, free_port
-from proxy.store.encryption.keyring import master_id
 from ringstead.node.certificates import issue_all
 from ringstead.one_machine.hosts.namespaces import Namespaces, last_words
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
-from ringstead.settings.cluster_key import load_key_generations, load_wire_key, make_cluster_key
+from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
 from ringstead.settings.config import RING_DISKS, ComputeConfig
 from ringstead.settings.config_file import render
-from ringstead.settings.master_keys import derive_masters
+from ringstead.settings.master_key_file import masters_by_id
 from ringstead.settings.wire_tls import TlsFiles
 from scheduler.drivers.nbd import ALLOCATION, NbdClient
 from scheduler.drivers.replication import CopyState, Replication, RingSettings
@@ -170,8 +169,8 @@ class Hosts:
         stores = (ring.Store(h.sr, h.name, h.name, (1, zone), h.address) for zone, h in enumerate(self.all))
         config = ring.RingConfig(tuple(stores), RingSettings().repair_bytes_per_s, checksums=checksums)
         if encrypts:
-            (first_master,) = derive_masters(load_key_generations(self.all[0].key_file))
-            config = replace(config, master_id=master_id(first_master), encrypts=True)
+            (master_id,) = masters_by_id(self.all[0].key_file)
+            config = replace(config, master_id=master_id, encrypts=True)
         for host in self.all:
             await host.call(ring.Configure(host.name, config, ((host.sr, str(host.directory)),)))
         await trio.sleep(1.5)  # a host asks again after a second if another was not configured yet

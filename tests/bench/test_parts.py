@@ -102,5 +102,6 @@ def test_disks_on_the_ring() -> None:
     command = [sys.executable, "-m", "bench.disks", "--rounds", "1", "--seconds", "0.2"]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert len(re.findall(r"^.{30}( +[1-9][0-9,]*){5}$", done.stdout, re.MULTILINE)) == 8, done.stderr
+    assert len(re.findall(r"^.{30}( +[1-9][0-9,]* / [0-9,]+){2}$", done.stdout, re.MULTILINE)) == 8, done.stderr
     assert re.search(r"^catching up after .* MiB \(target: at most 200; met\)$", done.stdout, re.MULTILINE), done.stderr
     assert len(re.findall(r"^100 idle disks, host ", done.stdout, re.MULTILINE)) == 6, done.stderr
