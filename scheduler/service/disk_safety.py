@@ -39,6 +39,7 @@ class SafetyView:
         links = context.pools.links
         self._pools = {key: disks for key, link in links.items() if (disks := link.disks())}
         self._sees_hosts = context.sees("host", "")
+        self._encrypts_objects = context.tools.encrypts_objects
 
     def of_volume(self, volume: VolumeRecord) -> DiskSafety | None:
         """Return how safe a volume's disk is, or None until it has one."""
@@ -58,7 +59,7 @@ class SafetyView:
         plain = (Encrypted.NO, Encrypted.CONVERTING)
         return tuple(each.id for each in snapshots if pool.of_disk(each.id).encrypted in plain)
 
-    def plain_parts(self, owner: ServerRecord | VolumeRecord, disks: Sequence[DiskSafety]) -> tuple[str, ...]:
+    async def plain_parts(self, owner: ServerRecord | VolumeRecord, disks: Sequence[DiskSafety]) -> tuple[str, ...]:
         """Name what is not encrypted of a server or volume that has a disk with a key. `disks` are its verdicts."""
         pool = self._pools.get(owner.pool_id)
         if pool is None or all(disk.encrypted in (Encrypted.NO, Encrypted.UNKNOWN) for disk in disks):
@@ -68,6 +69,8 @@ class SafetyView:
             parts.append("some snapshots")
         if files := pool.plain_files(owner.id):
             parts.append(f"on its host, until it is stopped and started: {', '.join(files)}")
+        if self._encrypts_objects and await self._encrypts_objects() is False:
+            parts.append("backups, unless their bucket encrypts")
         return tuple(parts)
 
     def _shown(self, safety: DiskSafety) -> DiskSafety:

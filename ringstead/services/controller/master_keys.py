@@ -1,9 +1,10 @@
-"""The master keys of the controller's machine, and which of them is in force."""
+"""The master keys of the controller's machine, which of them is in force, and whether it protects all objects."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -21,6 +22,15 @@ from scheduler.drivers.replication import MasterKeyIds
 FRESH_S: Final = 5.0
 READ_S_MAX: Final = 3.0
 """A store that does not answer must not hold up the rest of the ring's upkeep."""
+SETTING_S_MAX: Final = 0.5
+"""Nor the answer that shows a server."""
+
+
+async def encrypts_objects(objects: ObjectStore) -> bool | None:
+    """Tell whether all new objects are encrypted; None if the store does not say so in time."""
+    with suppress(StoreError), trio.move_on_after(SETTING_S_MAX):
+        return await objects.keys.cluster_default.is_on()
+    return None
 
 
 class MasterKeyInForce:

@@ -56,7 +56,7 @@ from ringstead.services.controller.failover import Failover, require_newest
 from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.machines import ClusterMachineServices
-from ringstead.services.controller.master_keys import MasterKeyInForce
+from ringstead.services.controller.master_keys import MasterKeyInForce, encrypts_objects
 from ringstead.services.controller.metric_store import StoreMetrics
 from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.services.controller.present_rights import has_rights, present_rights
@@ -403,6 +403,7 @@ def _assemble(
         has_format_4=partial(has_format_4, cluster),
         has_format_5=partial(has_format_5, cluster),
         master_keys=MasterKeyInForce(config, objects, partial(_proxy_config, config)),
+        encrypts_objects=partial(encrypts_objects, objects),
         site=ClusterMachineServices(config, objects, keys),
     )
     settings = controller_settings(config)

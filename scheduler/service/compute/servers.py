@@ -309,7 +309,7 @@ async def show_server(request: ShowServer, context: Context) -> tuple[ServerDeta
 
     details, snapshots = await context.read(read)
     is_outdated = await has_outdated_secure_boot(details.record, context.pools.links)
-    plain_parts = safety.plain_parts(details.record, details.disk_safety)
+    plain_parts = await safety.plain_parts(details.record, details.disk_safety)
     return replace(details, outdated_secure_boot=is_outdated, plain_parts=plain_parts), snapshots
 
 

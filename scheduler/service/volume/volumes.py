@@ -200,7 +200,8 @@ async def show_volume(request: ShowVolume, context: Context) -> VolumeDetails:
     found = await context.read(read)
     view = await view_of_volumes(context, [] if found.task else [found.record])
     found = _judged(found, view, context)
-    return replace(found, plain_parts=view.plain_parts(found.record, [found.safety] if found.safety else []))
+    plain_parts = await view.plain_parts(found.record, [found.safety] if found.safety else [])
+    return replace(found, plain_parts=plain_parts)
 
 
 @handles(SetVolume)

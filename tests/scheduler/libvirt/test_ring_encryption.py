@@ -71,6 +71,7 @@ async def test_converted_disks_and_their_copies_leave_no_plain_text(machines, me
         await cloud.ask(images.CreateFlavor("small", 64, 1, 4 * MIB))
         data = await site.volume("data", image="secret")
         await cloud.do(volumes.SnapshotVolume("data", "demo", "before"))
+        [before] = (await cloud.ask(volumes.ShowVolume("data"))).snapshots
         await cloud.create("web", storage="ring", zone="", stopped=True)
         assert files_with(SECRET, *folders)
         assert (await cloud.ask(volumes.ShowVolume("data"))).is_encrypted is False
@@ -79,7 +80,8 @@ async def test_converted_disks_and_their_copies_leave_no_plain_text(machines, me
         await until_converted(site, await cloud.ask(EncryptServer("web", "demo")))
         copy = await site.volume("copy", source="data")
         assert (await cloud.ask(volumes.ShowVolume("copy"))).is_encrypted is True
-        await site.volume("earlier", snapshot="before", source="data")
+        await site.volume("earlier", snapshot=before.id)
+        await cloud.do(volumes.RevertVolume("data", "demo", before.id))
         await cloud.do(RebuildServer("web", "demo", "debian"))
         await cloud.do(servers.CloneServer("web", "demo", NewClone("twin")))
         assert plain_disks(site) == []

@@ -7,6 +7,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -115,7 +116,11 @@ async def test_a_volume_is_shown_as_plain_converting_and_encrypted(tmp_path: Pat
 
 
 async def test_a_server_names_what_is_not_encrypted(tmp_path: Path) -> None:
-    """That is its local volume, and the files on its host."""
+    """That is its local volume, the files on its host, and its backups."""
+
+    async def answer(is_on: bool) -> bool:
+        return is_on
+
     async with running_site(tmp_path) as site:
         cloud = site.cloud
         await cloud.new_volume("near", storage="local", near="web")
@@ -133,6 +138,13 @@ async def test_a_server_names_what_is_not_encrypted(tmp_path: Path) -> None:
         assert has_line(shown, "not encrypted", "disk near")
         assert has_line(shown, "not encrypted", "on its host, until it is stopped and started: TPM state")
         assert "data: being encrypted (waiting); near: no" in shown
+        for is_on in (False, True):
+            vars(cloud.controller.tools)["encrypts_objects"] = partial(answer, is_on)
+            for line in ("server show web", "volume show data"):
+                assert (
+                    has_line(await site.run(line), "not encrypted", "backups, unless their bucket encrypts")
+                    is not is_on
+                )
 
 
 async def test_bad_requests_get_one_line(tmp_path: Path) -> None:
@@ -204,6 +216,6 @@ async def test_a_move_off_the_ring_says_that_the_disk_becomes_plain(tmp_path: Pa
             ("server migrate db", "db root"),
             ("server migrate mail --wait", "mail root"),
         ):
-            said = await site.run(f"{line} --storage local --project demo")
+            said = await site.run(f"{line} --storage local --zone z2 --project demo")
             assert said.count(f"note: disk {name} {reason}") == 1, said
         assert has_line(await site.run("server show mail"), "encrypted", "no")
