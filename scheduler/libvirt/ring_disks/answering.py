@@ -16,7 +16,7 @@ from typing import Final
 from scheduler.libvirt.ring_disks.pipes import RECORD_BYTES
 from scheduler.libvirt.ring_disks.session import Session, parse
 
-_BUFFER_BYTES: Final = 160 << 10
+_BUFFER_BYTES: Final = 132 << 10
 """It holds 32 writes of 4 KiB with their heads. It grows for a larger request."""
 
 
