@@ -11,7 +11,6 @@ import shutil
 import subprocess
 import tempfile
 from collections import defaultdict
-from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count, product
 from pathlib import Path
@@ -121,14 +120,17 @@ class FaultRun:
             await trio.sleep(self._random.uniform(0, 2))
             check_between(lowest, await persist(lambda: self.read(name, "")), highest, name)  # noqa: B023
             await self.delete(f"snapshot-{self.snapshot_count - 1}")
-            if self.snapshot_count % SNAPSHOTS_PER_KEY == 0:
+            if self.snapshot_count >= self.key_count * SNAPSHOTS_PER_KEY:
                 await self._change_key()
             self.snapshot_count += 1
         await self.delete(f"snapshot-{self.snapshot_count - 1}")
 
     async def _change_key(self):
-        with suppress(HypervisorError, OSError):  # as while the last conversion runs
+        try:
             await self.holder.call(ring.EncryptRingDisk("disk", new_key=True))
+        except (HypervisorError, OSError) as error:  # as while the last conversion runs
+            print("no new key:", error)
+        else:
             self.key_count += 1
 
     async def delete(self, disk_id):
