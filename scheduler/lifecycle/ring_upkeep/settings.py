@@ -23,6 +23,7 @@ def encrypt_by_default(connection: Connection) -> None:
 async def ring_settings(database: Database, verbs: RingVerbs) -> RingSettings:
     """Return the settings in force. Raises HypervisorError."""
     settings = await verbs.settings()
-    if settings.encrypts is None and await database.transact(lambda c: read_note(c, _NO_POOL, _NOTE)):
-        return replace(settings, encrypts=True)
-    return settings
+    if settings.encrypts is not None:
+        return settings
+    note = await database.transact(lambda connection: read_note(connection, _NO_POOL, _NOTE))
+    return settings if note is None else replace(settings, encrypts=True)

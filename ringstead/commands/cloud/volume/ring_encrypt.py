@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import math
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +11,7 @@ import click
 from ringstead.commands.cloud.session import Session, owner_command
 from ringstead.commands.progress import Progress
 from ringstead.errors import RingsteadError, UsageError
+from ringstead_common.waiting import polls
 from scheduler.pools.safety.words import counted
 from scheduler.requests.ring_upkeep import EncryptAllDisks, EncryptServer, EncryptVolume, ShowConversions
 
@@ -70,6 +71,8 @@ def _encrypt_all(session: Session, request: EncryptAllDisks) -> Conversions:
 def _wait(session: Session, set_ids: tuple[str, ...]) -> None:
     """Show the progress until these replica sets are converted."""
     with Progress(quiet=session.as_json) as progress:
-        while (found := session.send(ShowConversions(set_ids), typed=True)).left_count:
+        for _ in polls(math.inf, POLL_S):
+            found = session.send(ShowConversions(set_ids), typed=True)
+            if not found.left_count:
+                return
             progress.show(f"encrypting, {counted(found.left_count, 'disk', 'disks')} left; {found.text}")
-            time.sleep(POLL_S)
