@@ -244,7 +244,7 @@ def has_right_time(guest: Session) -> bool:
 @full_size_only
 def test_a_guest_writes_on_through_restarts_and_a_crash(site: CloudSite) -> None:
     """No write waits five seconds or fails, and the guest's clock is right afterwards."""
-    holder = worst_node(site)
+    holder = next(node for node in site.nodes if node.guests())
     with site.session() as guest, ThreadPoolExecutor(1) as pool:
         before = guest(BOOT_ID)
         writes = SyncedWrites(guest)
