@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.disks import rates, upkeep
+from bench.disks import neighbours, rates, upkeep
 from bench.disks.stores import STORES, DiskStore, Ring, ring_store
 from bench.disks.upkeep import Figure
 from bench.endings import SIGNALS
@@ -32,7 +32,8 @@ from ringstead.errors import ServiceFailed
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.wire import first_error
 
-CASES: Final = (*rates.CASES, *upkeep.CASES)
+_OWN_HOSTS: Final = upkeep.CASES | neighbours.CASES
+CASES: Final = (*rates.CASES, *_OWN_HOSTS)
 BESIDE_TARGET: Final = 0.85
 """The least share of another version's rate."""
 PROTOTYPE: Final = "prototype"
@@ -164,9 +165,9 @@ def main() -> int:
             (folder / "rates").mkdir()
             show(compare(folder / "rates", cases, arguments))
             shutil.rmtree(folder / "rates")
-        for name in (each for each in upkeep.CASES if each in arguments.cases):
+        for name in (each for each in _OWN_HOSTS if each in arguments.cases):
             say(f"measuring {name}")
-            show(list(upkeep.CASES[name](folder / name, arguments.rounds, arguments.seconds)))
+            show(list(_OWN_HOSTS[name](folder / name, arguments.rounds, arguments.seconds)))
             shutil.rmtree(folder / name)
     if missed := sum(not figure.is_met for figure in figures):
         print(f"targets MISSED: {missed}")

@@ -35,6 +35,7 @@ from scheduler.libvirt.agent.files import write_record
 from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.ring_disks.workers.calls import ListProcesses, ProcessWork
 from scheduler.libvirt.wire import UNIX, Access, Agent
 
 MIB: Final = 1 << 20
@@ -112,8 +113,18 @@ class ProcessHost(Host):
         self.log = self.folder / "service.log"
         self._process: subprocess.Popen[bytes] | None = None
         self._settings = self.folder / "compute.toml"
-        places = {"cluster_key_file": key_file, "socket_dir": self.folder / "run", "data_dir": self.folder}
-        self._settings.write_text(render(ComputeConfig(host_name=name, ring_listen=address, **places)))
+        self.set()
+
+    def set(self, **settings: Any) -> None:
+        """Write its settings for the next start: these fields of `ComputeConfig`, and the defaults."""
+        places = {"cluster_key_file": self.key_file, "socket_dir": self.folder / "run", "data_dir": self.folder}
+        config = ComputeConfig(host_name=self.name, ring_listen=self.address, **places, **settings)
+        self._settings.write_text(render(config, defaults=False))
+
+    async def workers(self) -> list[ProcessWork]:
+        """Return the workers that have a disk now."""
+        _, *workers = await self.call(ListProcesses())
+        return workers
 
     @property
     def pid(self) -> int:

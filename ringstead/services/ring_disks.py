@@ -9,19 +9,44 @@ SIGHUP ends it like SIGTERM, but sooner: a successor follows at once.
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable
+from typing import Final
 
 import trio
 
 from ringstead.errors import ConfigError
+from ringstead.processes.fork_server import loaded_program, program_files, stamps
 from ringstead.processes.held_socket import take_listener
 from ringstead.processes.host_notes import note_host
-from ringstead.processes.life import Stop
+from ringstead.processes.life import PARENT_VARIABLE, Stop
+from ringstead.services import disk_worker
 from ringstead.services.compute import master_key_loader, serve_host
 from ringstead.settings.config import ComputeConfig
+from ringstead.settings.config_file import render
 from ringstead.settings.wire_tls import TlsFiles
 from scheduler.libvirt.ring_disks.service import serve
-from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
+from scheduler.libvirt.ring_disks.settings import DiskServiceSettings, WorkerSettings
+
+_WORKERS_AT_LEAST: Final = 2
+"""So that two busy disks never share a process, even on one core."""
+
+
+def _worker_settings(config: ComputeConfig) -> WorkerSettings | None:
+    """Return how this process starts workers; None if it is to start none."""
+    if not config.ring_busy_requests:
+        return None
+    program = {**stamps(program_files()), **loaded_program()}  # a forked process has imported some files long ago
+    options = ("-I",) if sys.flags.isolated else ("-P",) if sys.flags.safe_path else ()
+    return WorkerSettings(
+        command=(sys.executable, *options, "-m", disk_worker.__name__),
+        environment={disk_worker.SETTINGS_VARIABLE: render(config, defaults=False), PARENT_VARIABLE: str(os.getpid())},
+        has_same_code=lambda: stamps(program) == program,
+        count_max=max(_WORKERS_AT_LEAST, len(os.sched_getaffinity(0))),
+        busy_per_s=config.ring_busy_requests,
+        quiet_s=config.ring_quiet_s,
+    )
 
 
 async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], None]) -> None:
@@ -47,6 +72,7 @@ async def run_ring_disks(config: ComputeConfig, stop: Stop, ready: Callable[[], 
         load_master_keys=master_key_loader(config),
         nbd_listener=take_listener(),
         is_replaced=replaced.is_set,
+        workers=_worker_settings(config),
     )
 
     def started() -> None:

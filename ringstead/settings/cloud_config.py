@@ -367,6 +367,15 @@ class ComputeConfig(ServiceConfig):
         "address, and the port after the agent's.",
         check=check_ring_address,
     )
+    ring_busy_requests: int = setting(
+        1000,
+        "A disk on the ring gets a process of its own above so many requests a second; each 64 KiB count as one more. "
+        "0: never.",
+        minimum=0,
+    )
+    ring_quiet_s: float = setting(
+        60.0, "A disk gives up its process after so many seconds below a tenth of `ring_busy_requests`.", minimum=1
+    )
     data_dir: Path = setting(
         Path("compute"), "The folder for server records and local disks. QEMU's user needs access to it."
     )

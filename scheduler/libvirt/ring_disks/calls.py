@@ -66,6 +66,19 @@ class NextDataThere(Call[tuple[int, int] | None]):
 
 
 @dataclass(frozen=True)
+class PauseWriter(Call[None]):
+    """Have a set's writer leave its copies equal, and stay away for `for_s`, while one moves to another process.
+
+    With 0 it goes on. It fails with TryAgain unless all copies are current. Only in data format 5.
+    """
+
+    changes = False
+
+    group: str
+    for_s: float
+
+
+@dataclass(frozen=True)
 class Stopping(Call[None]):
     """Announce that this run of a host's service ends in order. Its guests wait for the next one."""
 

@@ -70,6 +70,11 @@ class Export:
         """Whether another process of this host has the disk, or is about to get it."""
         return self.opening.group in self._node.moving or self.opening.group in self._node.lent
 
+    @property
+    def uses_writer(self) -> bool:
+        """Whether it is one of the users of this process's writer."""
+        return self._opened is not None
+
     def close(self) -> None:
         """Stop using the disk's writer, so that it can end once it is idle."""
         opened = self._opened
@@ -158,7 +163,7 @@ class Export:
     async def _acquire(self, writes: bool) -> Peer | None:
         """Claim the disk's volume on this host, and confirm its write lock. Raises HypervisorError.
 
-        For a read of a disk that another host has, return that host instead.
+        For a read of a disk that another host or process has, return that instead.
         """
         node = self._node
         is_writing_tool = self.has_written and not self.opening.server_id
@@ -178,6 +183,8 @@ class Export:
                 if not self._forwards:
                     raise Refused("another host has the disk now")
                 return node.peer(home)
+            if not writes and group.id in node.borrowers:
+                return node.borrowers[group.id].peer
             opened = node.open(group.id, group.record)
         self._opened = opened
         self._layout = None

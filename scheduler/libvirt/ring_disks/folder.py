@@ -366,14 +366,19 @@ class StoreFolder:
             known = read_record(self._drive_file, Drive)
         except Refused:
             known = None
-        if known is None:
-            with suppress(OSError):  # a full host must still read its copies
-                write_record(self._drive_file, drive)
-        elif known != drive:
+        if known != drive:
+            self._note_drive(drive, is_other=known is not None)
+
+    def _note_drive(self, drive: Drive, *, is_other: bool) -> None:
+        """Remember the drive that is there now. If the host has known another, its copies first lose their vote."""
+        if is_other:
             for group in self._names():
                 with closing(CopyFiles(self._path / group)) as files:
                     loading.mark_restored(files)
             write_record(self._drive_file, drive)
+        else:
+            with suppress(OSError):  # a full host must still read its copies
+                write_record(self._drive_file, drive)
 
     def _names(self) -> list[str]:
         """Return the names of the copies' folders, which are the ids of their sets."""

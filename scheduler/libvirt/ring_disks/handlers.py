@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Final, TypeAlias
 
 import trio
 
-from scheduler.drivers.hypervisor import NextSr
+from scheduler.drivers.hypervisor import HypervisorError, NextSr
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.pausing import DiskAccess
@@ -79,10 +79,10 @@ async def check_disks(node: Node, call: ring.CheckRingDisks) -> tuple[DiskAccess
     """Tell for each disk and server of the call whether that guest can use the disk on this host, or why not."""
     if call.fresh:
         await node.refresh(hurries=True)
-    return tuple(_access(node, *each) for each in call.disks)
+    return tuple([await _access(node, *each) for each in call.disks])
 
 
-def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
+async def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
     """Tell by the catalog whether this host holds a disk for a server, and whether it has a majority and room."""
     try:
         found = node.catalog.find(disk_id)
@@ -93,6 +93,10 @@ def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
     group, entry = found
     if entry.disk.holder != node.host or entry.disk.attached_to != server_id:
         return DiskAccess.TAKEN
+    if group.id in node.borrowers:
+        with suppress(HypervisorError, trio.TooSlowError):
+            (access,) = await node.borrowers[group.id].peer.call(ring.CheckRingDisks(((disk_id, server_id),)))
+            return DiskAccess.FULL if access is DiskAccess.FULL else DiskAccess.HELD
     opened = node.opened.get(group.id)
     if opened is None:
         return DiskAccess.HELD
@@ -107,6 +111,8 @@ async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
     def differs() -> bool:
         return (node.run, node.generation) != (call.run, call.generation)
 
+    if node.borrowers and not call.wait_s:
+        await node.refresh_borrowers()
     with trio.move_on_after(call.wait_s):
         await node.changed.until(differs)
     await trio.lowlevel.checkpoint()
@@ -119,6 +125,7 @@ async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
 
 async def read_there(node: Node, call: calls.ReadThere) -> bytes:
     """Read a range of a disk that this host has, for another host."""
+    await node.borrower_of(call.opening.group)
     with closing(Export(node, call.opening, forwards=False)) as export:
         return bytes(await export.read(call.offset, call.length))
 

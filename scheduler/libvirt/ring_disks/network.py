@@ -7,6 +7,9 @@ Idea: a connection for a copy begins with one byte that says so. Then both kinds
 nodes have certificates, and proof of the cluster key. After that a copy's connection gets a thread, which blocks on the
 socket and on the disk in turn. So a request wakes one thread. A host reaches its own copies through a socket pair.
 
+The state of TLS cannot leave a process. So from data format 5 on, a connection names its set before the handshake, and goes
+to the process that has that set. The name proves nothing: that process asks for the key as the service would.
+
 Invariant: a connection from the network gets a thread only after it has proved the cluster key.
 """
 
@@ -17,6 +20,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, TypeVar, cast
@@ -26,6 +30,8 @@ import trio
 
 from scheduler.drivers.hypervisor import Progress, Refused
 from scheduler.libvirt.ring_disks.answering import answer_requests
+from scheduler.libvirt.ring_disks.copy import Request
+from scheduler.libvirt.ring_disks.messages import READ, WRITE
 from scheduler.libvirt.ring_disks.pipes import SocketPipe
 from scheduler.libvirt.ring_disks.session import Session
 from scheduler.libvirt.ring_disks.store import LocalStore
@@ -34,10 +40,35 @@ from scheduler.libvirt.wire import BROKEN, CONNECT_S, Access, Agent, Call, Frame
 A = TypeVar("A")
 
 _FOR_A_COPY: Final = b"D"
+_FOR_A_SET: Final = b"S"
+"""The set's id follows."""
+_GROUP_BYTES: Final = 32
+_UNIT_BYTES: Final = 64 << 10
 _SOCKET_BYTES: Final = 4 << 20
 _KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
 
 log = structlog.get_logger("scheduler.disks")
+
+
+def work_of(request_count: int, size_bytes: int) -> int:
+    """Return the measure of a set's load: each request counts 1, and so do each 64 KiB of data."""
+    return request_count + size_bytes // _UNIT_BYTES
+
+
+class _CountedSession(Session):
+    """A session that counts its work. `group` is the set that its connection has named, if any."""
+
+    def __init__(self, find: Callable[[str], LocalStore | None], connection: socket.socket, group: str) -> None:
+        super().__init__(find, connection.sendall)
+        self.group = group
+        self.work = 0
+
+    def handle(self, requests: list[Request]) -> bool:
+        """Count a batch as if all its requests were like the first, and answer it."""
+        if requests:
+            kind, _, _, length, _, _ = requests[0]
+            self.work += len(requests) * work_of(1, length if kind in (READ, WRITE) else 0)
+        return super().handle(requests)
 
 
 class _ExactStream:
@@ -67,23 +98,32 @@ class Sockets:
         self._find = find
         self._lock = threading.Lock()
         self._served: dict[socket.socket, threading.Thread] = {}
+        self._sessions: set[_CountedSession] = set()
+
+    def work(self) -> Counter[str]:
+        """Return by set how much work the open connections have brought to this process's copies."""
+        work: Counter[str] = Counter()
+        with self._lock:
+            for session in self._sessions:
+                work[session.group] += session.work
+        return work
 
     async def call(self, name: str, address: str, call: Call[A], heartbeat: Progress) -> A:
         """Send a call to the disk service at an address, and return its answer. Raises HypervisorError."""
         return await Agent(name, address, self._access).call(call, heartbeat)
 
-    async def connect(self, address: str) -> SocketPipe:
-        """Return a pipe to the copies at an address. An empty one stands for this host. Raises OSError."""
+    async def connect(self, address: str, group: str = "") -> SocketPipe:
+        """Return a pipe to the copies at an address; see `Network.connect`. Raises OSError."""
         if not address:
             ours, theirs = socket.socketpair()
             enlarge_buffers(ours)
             enlarge_buffers(theirs)
-            self._start_thread(theirs)
+            self._start_thread(theirs, group)
             return SocketPipe(ours)
         host, port = split_address(address)
         try:
             async with await trio.open_tcp_stream(host, port) as stream:
-                await stream.send_all(_FOR_A_COPY)
+                await stream.send_all(_FOR_A_SET + group.encode() if group else _FOR_A_COPY)
                 connection = socket.socket(fileno=stream.socket.detach())
                 return await self._secured(connection, host)
         except (trio.BrokenResourceError, Refused) as error:
@@ -117,15 +157,19 @@ class Sockets:
             raise
         return pipe
 
-    async def accept(self, answer: Callable[[trio.abc.Stream], Awaitable[None]], stream: trio.SocketStream) -> None:
-        """Serve one incoming connection. One for a copy gets a thread, and `answer` gets one that carries a call."""
+    async def accept(
+        self,
+        answer: Callable[[trio.abc.Stream], Awaitable[None]],
+        route: Callable[[socket.socket, str], Awaitable[None]],
+        stream: trio.SocketStream,
+    ) -> None:
+        """Serve one incoming connection. `route` gets one for a copy, with its set, and `answer` one with a call."""
         with suppress(*BROKEN, Refused):
             with trio.fail_after(CONNECT_S):
-                if await stream.socket.recv(1, socket.MSG_PEEK) == _FOR_A_COPY:
-                    await stream.socket.recv(1)
-                    connection = socket.socket(fileno=stream.socket.detach())
-                    pipe = await self._secured(connection, None)
-                    self._start_thread(pipe.socket)
+                first = await stream.socket.recv(1, socket.MSG_PEEK)
+                if first in (_FOR_A_COPY, _FOR_A_SET):
+                    head = await Frames(stream).read(1 + _GROUP_BYTES if first == _FOR_A_SET else 1)
+                    await route(socket.socket(fileno=stream.socket.detach()), head[1:].decode(errors="replace"))
                     return
             tls = self._access.server_tls
             if tls is None:
@@ -133,10 +177,17 @@ class Sockets:
             else:
                 await answer(trio.SSLStream(stream, tls, server_side=True, https_compatible=True))
 
-    def _start_thread(self, connection: socket.socket) -> None:
+    async def accept_for_copy(self, connection: socket.socket, group: str) -> None:
+        """Have a writer prove the key on a new connection, and give that a thread. On failure it is closed."""
+        with suppress(*BROKEN, Refused), trio.fail_after(CONNECT_S):
+            pipe = await self._secured(connection, None)
+            self._start_thread(pipe.socket, group)
+
+    def _start_thread(self, connection: socket.socket, group: str) -> None:
         """Start the thread that answers a writer on this connection. Raises OSError if no thread can start."""
         connection.setblocking(True)
-        thread = threading.Thread(target=self._answer, args=(connection,), name="copy", daemon=True)
+        session = _CountedSession(self._find, connection, group)
+        thread = threading.Thread(target=self._answer, args=(connection, session), name="copy", daemon=True)
         with self._lock:
             try:
                 thread.start()
@@ -144,10 +195,10 @@ class Sockets:
                 connection.close()
                 raise OSError(errno.EAGAIN, str(error)) from error
             self._served[connection] = thread
+            self._sessions.add(session)
 
-    def _answer(self, connection: socket.socket) -> None:
+    def _answer(self, connection: socket.socket, session: _CountedSession) -> None:
         """Answer one writer's requests until its connection ends, and then clean up. It runs in its own thread."""
-        session = Session(self._find, connection.sendall)
         try:
             answer_requests(connection, session)
         except OSError:
@@ -158,6 +209,7 @@ class Sockets:
             session.close()
             with self._lock:
                 del self._served[connection]
+                self._sessions.remove(session)
                 connection.close()
 
     def await_writers(self, wait_s: float) -> None:

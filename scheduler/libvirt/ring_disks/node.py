@@ -7,7 +7,7 @@ generations, so a peer gets just the copies that have changed. The machine is an
 everything above it but the sockets.
 
 Invariants:
-- `opened` has at most one writer for each set. An error in one writer ends no other.
+- `opened` has at most one writer for each set, and none for one that is `lent`. An error in one writer ends no other.
 - Within one `run`, a listing that has changed has a higher generation.
 - The listing names no silent host as a copy's writer.
 """
@@ -18,9 +18,10 @@ import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import structlog
 import trio
@@ -49,6 +50,7 @@ from scheduler.libvirt.ring_disks.pace import Pace
 from scheduler.libvirt.ring_disks.peers import Network, Peer
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.store import LocalStore
+from scheduler.libvirt.ring_disks.stream import Superseded
 from scheduler.libvirt.ring_disks.volume import Volume
 from scheduler.libvirt.ring_disks.witness import Witness
 from scheduler.libvirt.ring_disks.writer import Writer, WriterContext
@@ -100,6 +102,16 @@ class OpenSet:
         return RunningWriter(writer.group, tuple(writer.progress.items()), writer.problem, writer.slow, self.converted)
 
 
+class Borrower(Protocol):
+    """The process of this host to which a set is lent. It answers what the service of another host would."""
+
+    peer: Peer
+
+    async def recall(self) -> None:
+        """Return once the set is back in this process."""
+        ...
+
+
 class Node:
     """The state of one host's disk service. Its tasks run in `nursery`."""
 
@@ -110,6 +122,7 @@ class Node:
         self.host = ""
         """This host's uuid, once it is configured."""
         self.config = RingConfig()
+        self.configuration: Configure | None = None
         self.stores: dict[str, LocalStore] = {}
         self.store_locks = Locks()
         self.peers: dict[str, Peer] = {}
@@ -119,6 +132,13 @@ class Node:
         """The sets that are on their way to another process of this host. Clients, steps and connections wait."""
         self.lent: set[str] = set()
         """The sets whose writer only another process of this host may run."""
+        self.lent_copies: set[str] = set()
+        """The sets whose copies another process may have loaded. One that has died keeps them until it is gone."""
+        self.borrowers: dict[str, Borrower] = {}
+        self.process_count = 1
+        """How many processes of this host may write to its stores."""
+        self._paused_until_s: dict[str, float] = {}
+        """By set: until when its writer connects to no copy."""
         self.changed = Signal()
         """Notified when the listing or the catalog has changed."""
         self.pace = Pace(lambda: self.guest_requests)
@@ -139,6 +159,7 @@ class Node:
 
     def configure(self, call: Configure) -> list[LocalStore]:
         """Apply the agent's configuration of stores and peers. Return the new stores, which the caller must have checked."""
+        self.configuration = call
         self.host = call.host
         self.config = call.config
         self.pace.bytes_per_s = call.config.repair_bytes_per_s
@@ -161,8 +182,12 @@ class Node:
         for sr, path in call.folders:
             if sr not in self.stores:
                 folder = machine.folder(sr, path)
-                self.stores[sr] = LocalStore(sr, folder, machine.boot, machine.random, machine.geometry, changed)
-                new_stores.append(self.stores[sr])
+                store = LocalStore(
+                    sr, folder, machine.boot, machine.random, machine.geometry, changed, self.lent_copies
+                )
+                store.room.process_count = self.process_count
+                self.stores[sr] = store
+                new_stores.append(store)
         return new_stores
 
     def _configure_peers(self, call: Configure) -> None:
@@ -175,7 +200,11 @@ class Node:
         for host, store in wanted.items():
             if host not in self.peers:
                 self.peers[host] = Peer(host, store.host_name, store.address, self.machine.network, self._peer_changed)
-                self.nursery.start_soon(self.peers[host].follow)
+                self._follow(self.peers[host])
+
+    def _follow(self, peer: Peer) -> None:
+        """Begin to keep a new peer's listing up to date."""
+        self.nursery.start_soon(peer.follow)
 
     # -------------------------------------------------------------------------------------------------------- catalog
 
@@ -213,6 +242,10 @@ class Node:
         if self._listing is None:
             readable = [store for store in self.stores.values() if not store.problem]
             self._note_statuses(list(chain.from_iterable(store.statuses for store in readable)))
+            borrowed = [each.peer.listing for each in self.borrowers.values() if each.peer.listing]
+            full = {sr for listing in borrowed for sr in listing.full}
+            writers = [each.listed for each in self.opened.values()]
+            writers += [writer for listing in borrowed for writer in listing.writers]
             self._listing = Listing(
                 self.host,
                 self.run,
@@ -220,8 +253,8 @@ class Node:
                 tuple(store.sr for store in readable),
                 tuple((store.sr, store.problem) for store in self.stores.values() if store.problem),
                 tuple(self._listed.values.values()),
-                tuple(each.listed for each in self.opened.values()),
-                full=tuple(store.sr for store in readable if store.room.is_full),
+                tuple(writers),
+                full=tuple(store.sr for store in readable if store.room.is_full or store.sr in full),
             )
         return self._listing
 
@@ -271,10 +304,29 @@ class Node:
         `hurries` is for guests that wait: see `Peer.refresh_in_a_hurry`.
         """
         async with trio.open_nursery() as nursery:
+            if self.borrowers:
+                nursery.start_soon(self.refresh_borrowers)
+            await self.refresh_peers(silent_too=silent_too, hurries=hurries)
+        return self.catalog
+
+    async def refresh_peers(self, *, silent_too: bool, hurries: bool) -> None:
+        """Ask the other hosts what they have now."""
+        async with trio.open_nursery() as nursery:
             for peer in self.peers.values():
                 if silent_too or not peer.is_silent:
                     nursery.start_soon(peer.refresh_in_a_hurry if hurries else peer.refresh)
-        return self.catalog
+
+    async def refresh_borrowers(self) -> None:
+        """Ask this host's other processes what they have now, so that `listing` is fresh."""
+        async with trio.open_nursery() as nursery:
+            for borrower in self.borrowers.values():
+                if not borrower.peer.is_silent:
+                    nursery.start_soon(borrower.peer.refresh)
+
+    async def borrower_of(self, group: str) -> Borrower | None:
+        """Wait while a set is moving, and return the process to which it is lent, if any."""
+        await self.changed.until(lambda: group not in self.moving)
+        return self.borrowers.get(group)
 
     async def find(self, disk_id: str) -> tuple[Group, LayoutEntry] | None:
         """Return a disk's set and entry from fresh listings, or None. Raises NextSr if too few hosts answer to tell."""
@@ -308,23 +360,42 @@ class Node:
 
     # -------------------------------------------------------------------------------------------------------- writers
 
-    async def _connect(self, sr: str) -> Pipe:
+    def pause(self, opened: OpenSet, for_s: float) -> None:
+        """End a writer's epoch in order, and delay its next election until `resume`, or for that long."""
+        self._paused_until_s[opened.writer.group] = trio.current_time() + for_s
+        opened.writer.reconnect()
+
+    def resume(self, group: str) -> None:
+        """End the pause of a set's writer, if it has one."""
+        if self._paused_until_s.pop(group, None) is not None:
+            self.changed.notify()
+
+    async def _connect(self, group: str, has_format_5: bool, sr: str) -> Pipe:
         """Return a pipe to the host of a store, which may be this one. Raises OSError, at once if that host is silent."""
+        if group in self._paused_until_s:
+            with trio.move_on_at(self._paused_until_s[group]):
+                await self.changed.until(lambda: group not in self._paused_until_s)
+            self.resume(group)
+        named = group if has_format_5 or self.config.checksums else ""
         if sr in self.stores:
-            return await self.machine.network.connect("")
+            return await self.machine.network.connect("", named)
         peer = next((self.peers.get(store.host) for store in self.config.stores if store.sr == sr), None)
         if peer is None or peer.is_silent:
             raise OSError(errno.EHOSTUNREACH, "its host does not answer")
-        return await peer.connect()
+        return await peer.connect(named)
 
     def open(self, group: str, known: Record, *, founds: bool = False) -> OpenSet:
-        """Return the set's writer on this host. If there is none, one starts; see `Writer` for `known` and `founds`."""
+        """Return the set's writer on this host. If there is none, one starts; see `Writer` for `known` and `founds`.
+
+        Raises TryAgain if the set is lent.
+        """
+        self._require_here(group)
         opened = self.opened.get(group)
         if opened is None or opened.writer.stream.is_ended:
             machine = self.machine
             context = WriterContext(
                 host=self.host,
-                connect=self._connect,
+                connect=partial(self._connect, group, known.checksums),
                 is_local=lambda sr: sr in self.stores,
                 turn=self.pace.turn,
                 random=machine.random,
@@ -339,6 +410,11 @@ class Node:
             self.listing_changed()
         opened.used_s = trio.current_time()
         return opened
+
+    def _require_here(self, group: str) -> None:
+        """Raise TryAgain if a set is lent, so that a step is routed again."""
+        if group in self.lent:
+            raise Superseded("another process has just got the disk")
 
     async def _run(self, opened: OpenSet) -> None:
         """Run a set's writer until it ends, and then close the set. An error in it is only logged."""
@@ -386,6 +462,8 @@ class Node:
             watching.cancel()
             opened.user_count -= 1
             opened.used_s = trio.current_time()
+            if opened.writer.group in self.moving:
+                self.changed.notify()
 
     async def claim(self, opened: OpenSet, check: Callable[[Layout], object] | None = None) -> Volume:
         """Return the set's volume, after taking its write lock if this host does not have that yet.
@@ -402,6 +480,7 @@ class Node:
 
         check = check or is_ours
         async with opened.claiming:
+            self._require_here(opened.writer.group)
             if opened.volume is None or opened.volume.is_over:
                 opened.volume = await Volume.claim(opened.writer, self.machine.geometry, self.machine.keys, check)
             else:

@@ -24,7 +24,7 @@ from scheduler.libvirt.ring_disks.catalog import Group, checked_stores, choose_s
 from scheduler.libvirt.ring_disks.exports import TOOL_S_MAX, Export
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
-from scheduler.libvirt.ring_disks.node import Node, OpenSet
+from scheduler.libvirt.ring_disks.node import Borrower, Node, OpenSet
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import data_runs
 from scheduler.libvirt.ring_disks.stream import ignore
@@ -356,9 +356,25 @@ _STEPS: Final[Mapping[type[Call[None]], Callable[[Step, Any], Awaitable[None]]]]
 
 
 async def _run_here(node: Node, group: Group, serial: int, call: Call[None]) -> None:
-    """Run a call's step with this host's writer of the set, which is opened if needed."""
+    """Run a call's step with this host's writer of the set, which is opened if needed.
+
+    The step of a lent set runs in its process, unless it may need another set.
+    """
+    while (borrower := await node.borrower_of(group.id)) is not None:
+        if not isinstance(call, ring.RevertRingDisk | ring.ReplaceRingDisk):
+            await _ask(borrower, Forwarded(type(call).__name__, pack(call), group.id, serial))
+            return
+        await borrower.recall()
     async with node.using(node.open(group.id, group.record)) as opened:
         await _STEPS[type(call)](Step(node, opened, serial), call)
+
+
+async def _ask(borrower: Borrower, call: Call[T]) -> T:
+    """Return the answer of the process to which a set is lent. Raises HypervisorError."""
+    try:
+        return await borrower.peer.call(call)
+    except trio.TooSlowError:
+        raise Unreachable("the process that has the disk does not answer") from None
 
 
 async def forwarded(node: Node, call: Forwarded) -> None:
@@ -520,6 +536,9 @@ async def changes(node: Node, call: ring.RingChanges) -> list[int]:
         with suppress(trio.TooSlowError):
             return await node.peer(home).call(call)
         raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer")
+    borrower = await node.borrower_of(group.id)
+    if borrower is not None:
+        return await _ask(borrower, call)
     async with node.using(node.open(group.id, group.record)) as opened:
         await opened.writer.confirm()
         entry = opened.writer.record.layout.get(call.newer)
@@ -548,6 +567,8 @@ async def recover(node: Node, call: ring.RecoverRingDisk) -> None:
     stores = checked_stores(node.config, call.stores)
     if not any(store in group.answers and group.answers[store].joined == group.joined for store in stores):
         raise Refused(f"the new copies of disk {entry.disk.name} must include the best one that is left")
+    while (borrower := await node.borrower_of(group.id)) is not None:
+        await borrower.recall()
     opened = node.opened.get(group.id)
     if opened is not None:
         node.close(opened)

@@ -29,11 +29,21 @@ class Pace:
         """`guest_requests` returns a count that changes with each request of a guest."""
         self.bytes_per_s = 0
         """The operator's rate, or 0 for no limit."""
+        self.has_guests_elsewhere = False
+        """Whether guests are busy in another process of this host."""
         self._guest_requests = guest_requests
         self._lock = trio.Lock()
         self._last_request_count = 0
         self._next_s = 0.0
         """When the next step may begin."""
+
+    async def wait_for_turn(self, size_bytes: int) -> None:
+        """Wait until a step of background work on that many bytes may begin, and count it against the rate."""
+        async with self._lock:
+            while trio.current_time() < self._next_s:  # noqa: ASYNC110 - a step that ends meanwhile moves it
+                await trio.sleep_until(self._next_s)
+            budget_s = size_bytes / self.bytes_per_s if self.bytes_per_s else 0.0
+            self._next_s = trio.current_time() + budget_s
 
     @asynccontextmanager
     async def turn(self, size_bytes: int) -> AsyncIterator[None]:
@@ -41,16 +51,12 @@ class Pace:
 
         The lock is not held during the step, so a disk that waits for its copies holds up no other.
         """
-        async with self._lock:
-            while trio.current_time() < self._next_s:  # noqa: ASYNC110 - a step that ends meanwhile moves it
-                await trio.sleep_until(self._next_s)
-            began_s = trio.current_time()
-            budget_s = size_bytes / self.bytes_per_s if self.bytes_per_s else 0.0
-            self._next_s = began_s + budget_s
+        await self.wait_for_turn(size_bytes)
+        began_s = trio.current_time()
         yield
         now_s = trio.current_time()
         request_count = self._guest_requests()
-        were_guests_busy = request_count != self._last_request_count
+        were_guests_busy = request_count != self._last_request_count or self.has_guests_elsewhere
         self._last_request_count = request_count
         if were_guests_busy:
             rest_s = min((now_s - began_s) * REST_FACTOR, _REST_S_MAX)

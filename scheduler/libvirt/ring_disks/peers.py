@@ -53,8 +53,11 @@ class Network(Protocol):
         """Send a call to the host at an address, and return its answer. Raises HypervisorError."""
         ...
 
-    async def connect(self, address: str) -> Pipe:
-        """Return a pipe to the copies at an address. An empty one stands for this host. Raises OSError."""
+    async def connect(self, address: str, group: str = "") -> Pipe:
+        """Return a pipe to the copies at an address. An empty one stands for this host. Raises OSError.
+
+        `group` leads it to the process that has that set. Release 0.4 does not understand it.
+        """
         ...
 
 
@@ -78,9 +81,9 @@ class Peer:
         self._waiting = trio.CancelScope()
         self._first_answer_by_s = trio.current_time() + FIRST_ANSWER_S
 
-    async def connect(self) -> Pipe:
-        """Connect to the peer's copies. Raises OSError."""
-        pipe = await self._network.connect(self.address)
+    async def connect(self, group: str = "") -> Pipe:
+        """Connect to the peer's copies, as `Network.connect` does. Raises OSError."""
+        pipe = await self._network.connect(self.address, group)
         if self.listing is not None:
             self._pipes[pipe] = self.listing.run
         return pipe
@@ -135,12 +138,14 @@ class Peer:
             if self.listing is not None:
                 log.warning("a disk service does not answer", host=self.name, reason=str(error) or "timed out")
             found = None
-        if found is not None and found.host != self.host:
-            found = None
-        if found is None:
+        self.note(found)
+
+    def note(self, listing: Listing | None) -> None:
+        """Take the peer's whole listing, or None if it has not answered."""
+        if listing is None or listing.host != self.host:
             self._note_silence()
         else:
-            self._note_listing(found)
+            self._note_listing(listing)
 
     async def refresh_in_a_hurry(self) -> None:
         """Update `listing`, but give up early on a peer that has none.

@@ -47,6 +47,8 @@ class Room:
         self._page_bytes = geometry.page_bytes
         self._changed = changed
         self.is_full = False
+        self.process_count = 1
+        """How many processes may write to the store. Each books only its share of the room."""
         self._credit_bytes = 0
         """What may be written before the next measurement."""
         self._wanted_bytes = 0
@@ -61,7 +63,7 @@ class Room:
         room_bytes = free_bytes - reserve
         margin_bytes = min(_MARGIN_PAGES * self._page_bytes, reserve // 8)
         needed_bytes = max(margin_bytes, self._wanted_bytes) if self.is_full else 1
-        self._credit_bytes = min(room_bytes, _MEASURE_PAGES * self._page_bytes)
+        self._credit_bytes = min(room_bytes // self.process_count, _MEASURE_PAGES * self._page_bytes)
         if free_bytes >= self._free_at_failure + self._page_bytes:
             self._checks_left = 0
         self._set_full(room_bytes < needed_bytes or self._checks_left > 0)

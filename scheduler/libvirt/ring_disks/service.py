@@ -18,48 +18,39 @@ import fcntl
 import os
 import socket
 import stat
-import sys
-import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from random import Random
-from typing import Any, Final
+from typing import Final
 
-import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, Refused
-from scheduler.libvirt.agent.channel import Channel, answer
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.machine import boot_id
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import handlers, nbd
-from scheduler.libvirt.ring_disks.calls import Opening, Stopping
+from scheduler.libvirt.ring_disks import handlers
+from scheduler.libvirt.ring_disks.calls import Opening, PauseWriter, Stopping
 from scheduler.libvirt.ring_disks.export_names import ExportNames
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.folder import StoreFolder
-from scheduler.libvirt.ring_disks.keys import DiskKeys
-from scheduler.libvirt.ring_disks.network import Sockets, enlarge_buffers
-from scheduler.libvirt.ring_disks.node import Machine, Node
+from scheduler.libvirt.ring_disks.nbd import ClientState
+from scheduler.libvirt.ring_disks.network import enlarge_buffers
+from scheduler.libvirt.ring_disks.node import Node
 from scheduler.libvirt.ring_disks.peers import Peer
-from scheduler.libvirt.ring_disks.pipes import SocketPipe
+from scheduler.libvirt.ring_disks.serving import STOP_S_MAX, Serving, Surroundings, run_shielded
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 from scheduler.libvirt.ring_disks.upkeep import Upkeep
-from scheduler.libvirt.wire import Access, Call, split_address
+from scheduler.libvirt.ring_disks.workers.handover import pause_writer
+from scheduler.libvirt.ring_disks.workers.lender import Lender
+from scheduler.libvirt.wire import Access, split_address
 
-STOP_S_MAX: Final = 2.0
-"""The timeout for each step of an orderly end: the writers, the announcement, the copies' connections, the stamps."""
 PEERS_STOP_S: Final = 1.0
 """How long the copies stay for other hosts' writers. Hosts that stop together need them to release their locks."""
 LOAD_S_MAX: Final = 1.5
 """How long guests wait at a start for this host's copies to be read. After that they begin with the other hosts' copies."""
-SWITCH_S: Final = 0.0005
-"""How long one thread keeps the interpreter from another. A copy's thread needs it after each system call."""
-
-log = structlog.get_logger("scheduler.disks")
 
 
 @dataclass(frozen=True)
@@ -69,47 +60,38 @@ class StoppedHosts:
     runs: dict[str, int]
 
 
-class Service:
-    """Answers the agent, the other hosts and NBD clients with one `Node`. It is an `Answering`."""
+class Service(Serving):
+    """Answers the agent, the other hosts and NBD clients with one `Node`, and lends busy sets to workers."""
 
     def __init__(self, settings: DiskServiceSettings, access: Access, nursery: trio.Nursery) -> None:
-        self.name = settings.name
-        self.access = access
-        self._settings = settings
-        self._config_file = settings.folder / ring.FOLDER / ring.CONFIG_FILE
-        self._configuring = trio.Lock()
-        self._clients: dict[nbd.Connection, trio.CancelScope] = {}
-        self.sockets = Sockets(access, lambda sr: self.node.stores.get(sr))
         boot = boot_id()
         if settings.boot_file:
             boot += settings.boot_file.read_text()
-        blocking = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
-        soon = partial(_call_soon, trio.lowlevel.current_trio_token())
         folder = partial(StoreFolder, settings.folder / ring.FOLDER)
-        keys = DiskKeys(partial(blocking, settings.load_master_keys))
-        machine = Machine(self.sockets, folder, blocking, soon, boot, Random(), time.time, keys)
-        self.node: Node = Node(self.name, machine, nursery)
+        host = Surroundings(settings.name, access, boot, folder, settings.load_master_keys)
+        super().__init__(host, partial(Node, settings.name, nursery=nursery), self._pass_client)
+        self._settings = settings
+        self._config_file = settings.folder / ring.FOLDER / ring.CONFIG_FILE
+        self._configuring = trio.Lock()
+        self.lender = Lender(self, settings.folder / ring.FOLDER, settings.workers)
         self._names = ExportNames(settings.folder / ring.FOLDER / "export-secret", access.key, boot)
         self._stopped_file = settings.folder / ring.FOLDER / "stopped"
         with suppress(HypervisorError, OSError):
             stored = read_record(self._stopped_file, StoppedHosts)
             if stored is not None:
                 self.node.witness.stopped = stored.runs
-        own = {
+        own: handlers.Handlers = {
             ring.Configure: self._configure,
             ring.ExportRingDisk: self._export,
             ring.Reconnect: self._reconnect,
             ring.FailRequests: self._fail_requests,
         }
-        self.answer_agent = partial(answer, self, _for_channels({**handlers.FOR_AGENT, **own}))  # type: ignore[dict-item]
-        self.answer_peer = partial(self.sockets.accept, partial(answer, self, _for_channels(handlers.FOR_PEERS)))
+        self.answer_agent = self.answering({**handlers.FOR_AGENT, **self.lender.handlers, **own})
+        answer_call = self.answering({**handlers.FOR_PEERS, PauseWriter: pause_writer})
+        self.answer_peer = partial(self.sockets.accept, answer_call, self.lender.route)
 
-    def error_of(self, error: OSError) -> HypervisorError:
-        """Return the error that a caller gets for an OSError of this service."""
-        return Refused(f"the disk service of host {self.name}: {error.strerror or error}")
-
-    def changed(self) -> None:
-        """Do nothing after a call that has changed something. The node notices its own changes."""
+    async def _pass_client(self, connection: socket.socket, state: ClientState) -> None:
+        await self.lender.pass_client(connection, state)
 
     async def _configure(self, node: Node, call: ring.Configure) -> None:
         """Apply the agent's configuration, and store it for the next start."""
@@ -130,20 +112,18 @@ class Service:
         return ring.Export(str(self._settings.nbd_socket), name)
 
     async def _reconnect(self, node: Node, call: ring.Reconnect) -> None:
-        """Disconnect the NBD clients that know another size of a disk, so that they connect again and learn the new one."""
-        _, entry = await node.get(call.disk_id)
-        for client, scope in self._clients.items():
-            export = client.export
-            if export is None or export.opening.uuid != entry.disk.uuid:
-                continue
-            if export.size_bytes != entry.disk.size_bytes:
-                scope.cancel()
+        """Have the NBD clients of a disk learn its new size, in whichever process they are."""
+        group, _ = await node.get(call.disk_id)
+        await node.borrower_of(group.id)
+        await self.clients.reconnect(node, call)
+        if group.id in node.borrowers:
+            with suppress(trio.TooSlowError):  # it is killed, which disconnects them too
+                await node.borrowers[group.id].peer.call(call)
 
     async def _fail_requests(self, node: Node, call: ring.FailRequests) -> None:
-        """Fail the requests that one server's guest has in flight on its disks, and its new ones for a while."""
-        for client in self._clients:
-            if client.export is not None and client.export.opening.server_id == call.server_id:
-                client.fail_requests(call.for_s)
+        """Fail the requests of one server's guest, in all processes."""
+        await self.clients.fail_requests(node, call)
+        await self.lender.tell_workers(call)
 
     async def _open(self, name: str) -> Export:
         """Return the export that an NBD client has named. Raises Refused unless the name is signed, and HypervisorError."""
@@ -155,23 +135,16 @@ class Service:
         return export
 
     async def answer_nbd(self, stream: trio.SocketStream) -> None:
-        """Serve one NBD client until it leaves. An error in it is only logged."""
+        """Serve one NBD client until it leaves, or goes to a worker."""
         connection = socket.socket(fileno=stream.socket.detach())
         enlarge_buffers(connection)
-        client = nbd.Connection(SocketPipe(connection), self._open)
-        try:
-            with trio.CancelScope() as self._clients[client]:
-                await client.run()
-        except Exception:  # one client must not end the others
-            log.exception("an NBD connection has failed")
-        finally:
-            del self._clients[client]
+        await self.clients.serve(connection, self._open)
 
     async def change_export_secret(self) -> None:
         """See `ExportNames.change_secret`. A host that is no node keeps the wire key."""
 
         def connected() -> list[Opening]:
-            return [client.export.opening for client in self._clients if client.export is not None]
+            return [*(export.opening for export in self.clients.exports()), *self.lender.openings()]
 
         if self._settings.node_list_file is not None:
             await self._names.change_secret(self._settings.node_list_file, self.node, connected)
@@ -207,54 +180,18 @@ class Service:
                 for peer in self.node.peers.values():
                     nursery.start_soon(tell, peer)
 
-    def close_writers_soon(self) -> None:
-        """Have all writers closed in STOP_S_MAX, so that the service's end cannot hang.
-
-        A change that waits for its copies cannot be cancelled. Only the end of its writer ends it.
-        """
-
-        async def close() -> None:
-            await trio.sleep(STOP_S_MAX)
-            for opened in list(self.node.opened.values()):
-                self.node.close(opened)
-
-        self.node.nursery.start_soon(close)
-
     async def end(self) -> None:
         """Stop the service in order, and tell the other hosts.
 
         It releases the write locks, so that backups stay incremental. It stores the stamps, so that the next start
         compares nothing.
         """
+        for_peers_s = 0.0 if self._settings.is_replaced() else PEERS_STOP_S
         async with trio.open_nursery() as nursery:
-            for opened in self.node.opened.values():
-                nursery.start_soon(self.node.release, opened)
-        await self._announce_stop()
-        self.node.nursery.cancel_scope.cancel()
-        if not self._settings.is_replaced():
-            await self.node.machine.blocking(partial(self.sockets.await_writers, PEERS_STOP_S))
-        with trio.move_on_after(2 * STOP_S_MAX):
-            await self.node.machine.blocking(partial(self.sockets.close, STOP_S_MAX))
-            for store in list(self.node.stores.values()):
-                await self.node.machine.blocking(partial(store.clean_regions, everything=True))
-
-
-def _call_soon(token: trio.lowlevel.TrioToken, function: Callable[[], None]) -> None:
-    """Have the event loop run a function, from any thread. After the loop's end, nothing happens."""
-    with suppress(trio.RunFinishedError):
-        token.run_sync_soon(function)
-
-
-def _for_channels(
-    table: handlers.Handlers,
-) -> Mapping[type[Call[Any]], Callable[[Service, Any, Channel], Awaitable[Any]]]:
-    """Adapt handlers that take a node to the form that `answer` calls, with a service and a channel."""
-
-    async def handle(service: Service, call: Call[Any], channel: Channel) -> Any:
-        channel.progress(0.0)  # so that heartbeats reach the caller
-        return await table[type(call)](service.node, call)
-
-    return dict.fromkeys(table, handle)
+            nursery.start_soon(self.lender.end, for_peers_s)
+            await self.release_writers()
+            await self._announce_stop()
+            await self.close_copies(for_peers_s)
 
 
 @contextmanager
@@ -292,7 +229,6 @@ async def serve(
     settings: DiskServiceSettings, access: Access, *, task_status: trio.TaskStatus[Service] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Run the disk service until cancelled. It is started once it listens. Raises OSError and Refused if it cannot begin."""
-    sys.setswitchinterval(SWITCH_S)
     with _locked_folder(settings):
         host, port = split_address(settings.listen)
         for_peers = await trio.open_tcp_listeners(port, host=host)
@@ -300,7 +236,7 @@ async def serve(
         for_qemu = await _listen_for_qemu(settings)
         stored = read_record(settings.folder / ring.FOLDER / ring.CONFIG_FILE, ring.Configure)
         async with trio.open_nursery() as nursery:
-            core = await nursery.start(_run_shielded)
+            core = await nursery.start(run_shielded)
             try:
                 service = Service(settings, access, core)
                 core.start_soon(trio.serve_listeners, service.answer_peer, for_peers)
@@ -310,14 +246,6 @@ async def serve(
                 await _run(service, for_agent, for_qemu, task_status)
             finally:
                 core.cancel_scope.cancel()
-
-
-async def _run_shielded(*, task_status: trio.TaskStatus[trio.Nursery]) -> None:
-    """Provide a shielded nursery for the writers, which must outlast the service's cancellation in order to end properly."""
-    async with trio.open_nursery() as nursery:
-        nursery.cancel_scope.shield = True
-        task_status.started(nursery)
-        await trio.sleep_forever()
 
 
 async def _run(
@@ -332,6 +260,7 @@ async def _run(
             nursery.start_soon(service.keep_stopped_hosts_stored)
             nursery.start_soon(service.change_export_secret)
             nursery.start_soon(Upkeep(service.node).run)
+            nursery.start_soon(service.lender.run)
             nursery.start_soon(trio.serve_listeners, service.answer_agent, [for_agent])
             nursery.start_soon(trio.serve_listeners, service.answer_nbd, [for_qemu])
             task_status.started(service)

@@ -3,11 +3,26 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from scheduler.libvirt.master_keys import LoadMasterKeys, no_master_keys
+
+
+@dataclass(frozen=True)
+class WorkerSettings:
+    """When and how the service starts processes for busy disks."""
+
+    command: tuple[str, ...]
+    """It gets an `Assignment` in JSON as one more argument."""
+    environment: Mapping[str, str]
+    """On top of the service's own."""
+    has_same_code: Callable[[], bool]
+    """Whether the program's files are still those that the service has loaded. It blocks."""
+    count_max: int
+    busy_per_s: float
+    quiet_s: float
 
 
 @dataclass(frozen=True)
@@ -30,3 +45,5 @@ class DiskServiceSettings:
     """Listens at `nbd_socket` already, and outlives the service. Without it the service makes its own."""
     is_replaced: Callable[[], bool] = lambda: False
     """Asked at the service's end: whether the next one starts at once, so that guests wait for this one to go."""
+    workers: WorkerSettings | None = None
+    """Without them, all disks stay in the service."""

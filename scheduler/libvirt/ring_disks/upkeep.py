@@ -87,9 +87,10 @@ class Upkeep:
             generation = node.catalog_generation
             catalog = node.catalog
             for opened in list(node.opened.values()):
-                self._maintain_writer(opened, catalog.groups.get(opened.writer.group))
+                if opened.writer.group not in node.moving:
+                    self._maintain_writer(opened, catalog.groups.get(opened.writer.group))
             for group in catalog.groups.values():
-                if group.id not in node.opened:
+                if group.id not in node.opened and group.id not in node.moving and group.id not in node.lent:
                     self._open_if_needed(group)
             self._retries = {group: again for group, again in self._retries.items() if group in catalog.groups}
             self._wrap_again_s = {group: at_s for group, at_s in self._wrap_again_s.items() if group in node.opened}

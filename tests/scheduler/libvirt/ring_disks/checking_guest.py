@@ -82,9 +82,11 @@ class Guest:
         self._export, self._versions, self._random, self._acknowledged = export, versions, random, acknowledged
         self.flushed, self.written, self.sent = list(found), list(found), list(found)
         self.is_being_replaced = self.is_replaced = False
-        self.flush_count = self.refusal_count = 0
         self.longest_wait_s = 0.0
         """Of one request, with all its repetitions."""
+        self.flush_count = self.refusal_count = self.connection_count = 0
+        self.rest_s = 0.0
+        """How long each lane waits between two requests."""
         self.scope = trio.CancelScope()
         self._requests, self._cookies, self._asked = {}, count(), trio.Event()
 
@@ -107,6 +109,8 @@ class Guest:
             first = run * RUN_BLOCKS + random.randint(0, RUN_BLOCKS - length)
             step = random.choices((self._write, self._read, self._flush), (6, 2, 1))[0]
             await step(range(first, first + length))
+            if self.rest_s:
+                await trio.sleep(self.rest_s)
 
     async def _write(self, blocks):
         version, span = next(self._versions), slice(blocks.start, blocks.stop)
@@ -152,6 +156,7 @@ class Guest:
 
         async with await trio.open_unix_socket(self._export.socket) as stream:
             await NbdClient(stream, "the disk").handshake(self._export.name, None)
+            self.connection_count += 1
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_broken, self._send)
                 nursery.start_soon(until_broken, self._receive)

@@ -154,7 +154,7 @@ async def test_a_dead_clients_remaining_writes_are_dropped(tmp_path):
                 nbd._REQUEST.pack(nbd._REQUEST_MAGIC, 0, kind, 0, 0, 512) for kind in (nbd._BLOCK_STATUS, nbd._WRITE)
             )
             await stream.send_all(status + write + DATA[:512])
-        await a.until_node(lambda node: not a.service._clients)
+        await a.until_node(lambda node: not a.service.clients)
         async with a.open() as disk:
             assert await disk.read(0, 512) == bytes(512)
 

@@ -352,7 +352,7 @@ class Service(Process):
 
     # --------------------------------------------------------------------------------------------------------- copies
 
-    async def connect(self, address: str) -> End:
+    async def connect(self, address: str, group: str = "") -> End:
         self.check_alive()
         ours, theirs, service = await self._ring.connect(self.name, address or self.name)
         service._serve_copy(theirs)
