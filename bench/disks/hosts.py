@@ -12,7 +12,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,6 +21,7 @@ from typing import Any, Final
 import trio
 
 from bench.systems.base import SystemFailed, free_port
+from bench.systems.usage import tree_of
 from ringstead.node.certificates import issue_all
 from ringstead.one_machine.hosts.namespaces import Namespaces, last_words
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
@@ -162,8 +163,12 @@ class ProcessHost(Host):
             self._process.wait()
 
     def freeze(self, *, is_frozen: bool = True) -> None:
-        """Stop the process, or let it continue."""
-        os.kill(self.pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
+        """Stop the process and its workers, or let them continue."""
+        number = signal.SIGSTOP if is_frozen else signal.SIGCONT
+        os.kill(self.pid, number)  # first, so that it starts no further worker
+        for pid in tree_of([self.pid]):
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
 
 
 class Hosts:

@@ -29,6 +29,8 @@ from scheduler.libvirt.ring_disks.serving import Serving
 
 HOLD_S_MAX: Final = 2.0
 """How long a handover may hold a guest's requests."""
+_PAUSE_S_MAX: Final = 4.0
+"""A writer goes on after that even if the moving copy's host has died. It covers the loading too."""
 _SYNC_S_MAX: Final = 30.0
 """For the syncs beforehand, which hold nothing."""
 TOO_SLOW: Final = "TOO_SLOW"
@@ -66,7 +68,7 @@ def _require_settled(opened: OpenSet) -> None:
     """Raise TryAgain unless a writer has all its copies current and with room, and neither repairs nor scrubs."""
     writer = opened.writer
     is_whole = writer.is_serving and set(writer.current) == set(writer.record.stores)
-    if not is_whole or writer.is_working or writer.waits_for_room:
+    if not is_whole or writer.is_working or writer.waits_for_room or opened.claiming.locked():
         raise TryAgain("its writer has other work")
 
 
@@ -112,7 +114,7 @@ async def pause_writer(node: Node, call: PauseWriter) -> None:
     await _flush(opened)
     if call.group in node.moving:
         raise TryAgain("its writer is moving")
-    node.pause(opened, min(call.for_s, HOLD_S_MAX))
+    node.pause(opened, min(call.for_s, _PAUSE_S_MAX))
     return None
 
 
@@ -130,7 +132,7 @@ async def other_writer_paused(node: Node, group: str) -> AsyncIterator[None]:
             await node.peer(found.writer).call(PauseWriter(group, 0.0))
 
     try:
-        await node.peer(found.writer).call(PauseWriter(group, HOLD_S_MAX))
+        await node.peer(found.writer).call(PauseWriter(group, _PAUSE_S_MAX))
     except (HypervisorError, trio.TooSlowError) as error:
         raise TryAgain(f"its writer does not pause: {error}") from error
     try:

@@ -210,6 +210,9 @@ class Loan:
         node = self._node
         await handover.sync_copies(node, self.group)
         handover.require_no_steps(self._serving, self.group)
+        found = node.catalog.groups.get(self.group)
+        if found is None or not found.writer:  # it is moving itself, and would elect without this copy
+            raise TryAgain("it has no writer")
         with handover.moving(self._serving, self.group):
             try:
                 async with handover.other_writer_paused(node, self.group):

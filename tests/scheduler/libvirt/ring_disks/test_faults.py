@@ -8,9 +8,11 @@ from __future__ import annotations
 import filecmp
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from collections import defaultdict
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count, product
 from pathlib import Path
@@ -20,6 +22,7 @@ import pytest
 import trio
 
 from bench.disks.hosts import MIB, SERVER, WAIT_S, all_current, three_hosts
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.calls import ring
@@ -37,10 +40,20 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 KINDS = list(product(("kill", "freeze", "cut"), ("copy", "writer", "takeover", "all")))
 """What happens, and to whom. `takeover` hits the writer's host too, and another host takes the disk meanwhile."""
-USUAL_FAULTS = [("freeze", "copy"), ("cut", "takeover"), ("kill", "all"), ("freeze", "takeover")]
+WORKER_KINDS = [("kill", "copy's worker"), ("kill", "writer's worker")]
+USUAL_FAULTS = [
+    ("freeze", "copy"),
+    ("kill", "writer's worker"),
+    ("cut", "takeover"),
+    ("kill", "all"),
+    ("freeze", "takeover"),
+]
 CALM_FAULTS = [(action, "copy") for action in ("kill", "freeze", "cut")] * 2
 """The long run begins with these. Later a disk seldom has three current copies, and only then is the pause bounded."""
 PAUSE_S_MAX = 5.0
+BUSY_REQUESTS = 30
+"""So low that the guest gets workers on all hosts whenever its copies are current."""
+WORKER_S_MAX = 20.0
 SNAPSHOTS_PER_KEY = 10
 FULL = "its file system is full"
 
@@ -140,6 +153,9 @@ class FaultRun:
         """Cause it, and heal it. The fault of a copy first waits that long for three current copies."""
         random, old = self._random, self.guest
         other = random.choice([host for host in self.hosts.all if host is not self.holder])
+        if target.endswith("worker"):
+            await self._kill_worker(other if target == "copy's worker" else self.holder, target)
+            return
         victims = {"copy": [other], "all": self.hosts.all}.get(target, [self.holder])
         with trio.move_on_after(repair_s_max if target == "copy" else 0.0) as waiting:
             await self.holder.until(all_current)
@@ -165,6 +181,19 @@ class FaultRun:
         self.pauses_s[f"{action} {target}{' during a repair' * is_during_repair}"].append(self._pause_s)
         names = "".join(host.name for host in victims)
         print(f"hit {names}, paused {self._pause_s:.1f} s, longest request {old.longest_wait_s:.1f} s")
+
+    async def _kill_worker(self, host, target):
+        """Kill a host's worker, if it gets one in time. It gets none after too many deaths, or during a long repair."""
+        async for _ in polls(WORKER_S_MAX, 0.1):
+            for worker in await host.workers():
+                self._pause_s = 0.0
+                with suppress(ProcessLookupError):
+                    os.kill(worker.pid, signal.SIGKILL)
+                await self.progress()
+                self.pauses_s[f"kill {target}"].append(self._pause_s)
+                print(f"hit {host.name}, paused {self._pause_s:.1f} s")
+                return
+        print("there is none")
 
     async def _take_over(self, host):
         self.guest.is_being_replaced = True
@@ -194,8 +223,12 @@ async def test_no_flushed_block_is_lost(folder, request):
     """Nor does an old holder write after a takeover, and after healing all copies are equal."""
     print("seed", seed := int.from_bytes(os.urandom(4), "big"))
     random = Random(seed)
-    faults = CALM_FAULTS + random.sample(KINDS * 17, 200 - len(CALM_FAULTS)) if FULL_SIZE else USUAL_FAULTS
+    faults = (
+        CALM_FAULTS + random.sample((KINDS + WORKER_KINDS) * 14, 200 - len(CALM_FAULTS)) if FULL_SIZE else USUAL_FAULTS
+    )
     with three_hosts(folder, tls=True, apart=True) as hosts:
+        for host in hosts.all:
+            host.set(ring_busy_requests=BUSY_REQUESTS, ring_quiet_s=3.0)
         await hosts.start(encrypts=True)
         await hosts.all[0].create(size_bytes=DISK_BYTES)
         async with trio.open_nursery() as guests:

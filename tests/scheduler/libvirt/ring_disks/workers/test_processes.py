@@ -36,8 +36,8 @@ from tests.support.sizes import FULL_SIZE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-BUSY_REQUESTS = 100
-QUIET_REST_S = 2.0
+BUSY_REQUESTS = 30
+QUIET_REST_S = 5.0
 """A guest that rests so long between requests is below a tenth of BUSY_REQUESTS."""
 
 
