@@ -36,6 +36,8 @@ from storage_node.polling import poll_in_step
 
 PARENT_VARIABLE: Final = "RINGSTEAD_PARENT_PID"
 READY_VARIABLE: Final = "RINGSTEAD_READY_FD"
+SETTINGS_VARIABLE: Final = "RINGSTEAD_PARENT_SETTINGS"
+"""In TOML, for a child that must have the settings with which its parent runs."""
 READY_LINE: Final = b"ready\n"
 
 _PR_SET_PDEATHSIG: Final = 1

@@ -12,19 +12,17 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trio
 
-from ringstead.processes.life import Stop
+from ringstead.processes.life import SETTINGS_VARIABLE, Stop
 from ringstead.services.run import run_process
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import ComputeConfig
 from ringstead.settings.config_file import parse
 from ringstead.settings.isolation import isolated
 from ringstead.settings.wire_tls import client_context, server_context
-
-SETTINGS_VARIABLE: Final = "RINGSTEAD_WORKER_SETTINGS"
 
 
 async def _run(config: ComputeConfig, assignment: dict[str, Any], stop: Stop, ready: Callable[[], None]) -> None:

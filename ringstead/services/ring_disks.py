@@ -20,8 +20,7 @@ from ringstead.errors import ConfigError
 from ringstead.processes.fork_server import loaded_program, program_files, stamps
 from ringstead.processes.held_socket import take_listener
 from ringstead.processes.host_notes import note_host
-from ringstead.processes.life import PARENT_VARIABLE, Stop
-from ringstead.services import disk_worker
+from ringstead.processes.life import PARENT_VARIABLE, SETTINGS_VARIABLE, Stop
 from ringstead.services.compute import master_key_loader, serve_host
 from ringstead.settings.config import ComputeConfig
 from ringstead.settings.config_file import render
@@ -40,8 +39,8 @@ def _worker_settings(config: ComputeConfig) -> WorkerSettings | None:
     program = {**stamps(program_files()), **loaded_program()}  # a forked process has imported some files long ago
     options = ("-I",) if sys.flags.isolated else ("-P",) if sys.flags.safe_path else ()
     return WorkerSettings(
-        command=(sys.executable, *options, "-m", disk_worker.__name__),
-        environment={disk_worker.SETTINGS_VARIABLE: render(config, defaults=False), PARENT_VARIABLE: str(os.getpid())},
+        command=(sys.executable, *options, "-m", "ringstead.services.disk_worker"),
+        environment={SETTINGS_VARIABLE: render(config, defaults=False), PARENT_VARIABLE: str(os.getpid())},
         has_same_code=lambda: stamps(program) == program,
         count_max=max(_WORKERS_AT_LEAST, len(os.sched_getaffinity(0))),
         busy_per_s=config.ring_busy_requests,
