@@ -29,6 +29,7 @@ from tests.support import waiting
 
 DEADLINE_S = 1800
 PYTHON = "/usr/lib/ringstead/bin/python"
+MAIN_PID = "systemctl show --value -p MainPID ringstead"
 NVME_SERIAL = "EMULATED1"
 """Of a drive that the machine has only for smartctl."""
 SPARE_DISK, SPARE_FILE = "/dev/vdb", "spare.raw"

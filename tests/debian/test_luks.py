@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.debian.build import HOSTS_PAGE, LUKS_PAGE, PACKAGES_PAGE, manual
-from tests.debian.machines import PYTHON, SPARE_DISK, SPARE_FILE, Shell, open_machine
+from tests.debian.machines import MAIN_PID, PYTHON, SPARE_DISK, SPARE_FILE, Shell, open_machine
 from tests.support.first_hour import lines_of
 from tests.support.sizes import full_size_only
 
@@ -60,7 +60,8 @@ def test_a_node_waits_for_its_passphrase_and_no_drive_has_its_key(tmp_path: Path
         machine.until("systemctl is-active ringstead && systemctl is-active ringstead-network")
         machine.until("ringstead user list | grep admin")
 
-        agent = machine(AGENT_PID)
+        agent, supervisor = machine(AGENT_PID), machine(MAIN_PID)
         assert "did not start" not in machine("dpkg -i dist/ringstead_new.deb 2>&1")
         machine("systemctl is-active ringstead")
         assert machine(AGENT_PID) != agent, "an upgrade restarts the node, and needs no passphrase"
+        assert machine(MAIN_PID) == supervisor

@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.debian.build import HOSTS_PAGE, PACKAGES_PAGE, manual
-from tests.debian.machines import NVME_SERIAL, PYTHON, Shell, Site, open_site
+from tests.debian.machines import MAIN_PID, NVME_SERIAL, PYTHON, Shell, Site, open_site
 from tests.nodes.site import tokens_in
 from tests.packages.prepare import CHECKOUT
 from tests.support.sizes import full_size_only
@@ -112,10 +112,9 @@ def join_with_the_last_release(site: Site) -> None:
 
 def upgrade(site: Site) -> None:
     """apt restarts the node, and the guest's process stays. A third host joins."""
-    main_pid = "systemctl show --value -p MainPID ringstead"
-    process, node = site.machine(QEMUS), site.machine(main_pid)
+    process, node = site.machine(QEMUS), site.machine(MAIN_PID)
     install(site, site.machine)
-    assert site.machine(main_pid) not in (node, "0\n")
+    assert site.machine(MAIN_PID) not in (node, "0\n")
     site.first("ringstead node stop")
     for peer in (site.first, site.third):
         install(site, peer)
@@ -163,6 +162,17 @@ def use_the_ring(site: Site) -> None:
     for zone in ("z3", "z2"):
         site.first(f"ringstead server migrate db --zone {zone} --wait")
         await_write(site, "db")
+
+
+def reinstall(site: Site) -> None:
+    """The package replaces the disk service. The supervisor and the guest on the ring keep their processes."""
+    kept, service = f"{MAIN_PID}; {QEMUS}", "pgrep --oldest -u ringstead -f 'serve ring-disks'"
+    processes, old_service = site.machine(kept), site.machine(service)
+    site.machine("dpkg -i dist/ringstead_new.deb; systemctl is-active ringstead")
+    assert site.machine(kept) == processes
+    assert site.machine(service) != old_service
+    await_machine(site)
+    await_write(site, "db")
 
 
 def use_windows_hardware(site: Site) -> None:
@@ -253,6 +263,7 @@ def install_afresh(site: Site) -> None:
 STEPS = (
     upgrade,
     use_the_ring,
+    reinstall,
     migrate_a_local_disk,
     snapshot_and_back_up,
     use_windows_hardware,
