@@ -10,12 +10,15 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from scheduler.formats.zstd import zstd
+
 _BASE64 = re.compile(rb"(?<![A-Za-z0-9+/])(?:VFBNMX|eA)[A-Za-z0-9+/]{16,}")
 """The start of a packed `Nvram`, with and without a TPM."""
 _BASE85 = re.compile(rb'"nvram": "([^"]+)"')
 """How a record has bytes."""
 _ZLIB = re.compile(rb"\x78[\x01\x5e\x9c\xda]")
-_STREAM_BYTES_MAX = 1 << 20
+_ZSTD = re.compile(rb"\x28\xb5\x2f\xfd")
+_STREAM_BYTES_MAX = 8 << 20
 
 
 def files_with(text: bytes, *folders: Path) -> list[Path]:
@@ -56,3 +59,7 @@ def _forms(data: bytes) -> Iterator[bytes]:
             with suppress(zlib.error):
                 stream = memoryview(form)[found.start() : found.start() + _STREAM_BYTES_MAX]
                 yield zlib.decompressobj().decompress(stream, _STREAM_BYTES_MAX)
+    for found in _ZSTD.finditer(data):
+        with suppress(zstd.ZstdError):
+            stream = memoryview(data)[found.start() : found.start() + _STREAM_BYTES_MAX]
+            yield zstd.ZstdDecompressor().decompress(stream, _STREAM_BYTES_MAX)
