@@ -133,6 +133,19 @@ def test_variables_outlast_a_reboot_once_they_were_read(new_files):
     assert files_with(TEXT, files.folder) == []
 
 
+@pytest.mark.parametrize("keeps_links", [False, True])
+def test_a_copy_of_the_folder_leaves_the_original_alone(new_files, keeps_links):
+    """It starts with the same variables, and has its own from then on."""
+    original, copy = sealed(new_files(), Nvram(TEXT)), new_files()
+    original.console_log.touch()
+    shutil.copytree(original.folder, copy.folder, symlinks=keeps_links, dirs_exist_ok=True)
+    start(copy)
+    assert (copy.nvram.read_bytes(), files_with(TEXT, copy.folder)) == (TEXT, [])
+    copy.nvram.write_bytes(b"other")
+    copy.volatile.remove()
+    assert original.nvram.read_bytes() == TEXT
+
+
 def test_damaged_variables_are_not_replaced_by_fresh_ones(new_files):
     """The start fails, and a restore repairs them."""
     files = sealed(new_files(), Nvram(TEXT))
