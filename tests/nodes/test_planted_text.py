@@ -11,7 +11,7 @@ from tests.nodes.cloud_site import FLOATING, SERVER, CloudSite, open_cloud_site
 from tests.nodes.test_failover import curl
 from tests.nodes.test_tpm import MOUNT, VARIABLE, listen, tpm2
 from tests.support.hosts import needs_hosts
-from tests.support.planted import files_with
+from tests.support.planted import search
 from tests.support.sizes import full_size_only
 from tests.support.tpm import needs_swtpm
 
@@ -78,15 +78,17 @@ def plant(site: CloudSite, texts: dict[str, str], name: str) -> None:
     one(f"backup create {SERVER} --name {name} --wait")
 
 
-def places_with(site: CloudSite, text: str) -> set[str]:
-    """Search the devices and all of the hosts' folders."""
-    places = set()
+def found(site: CloudSite, texts: dict[str, str]) -> dict[str, set[str]]:
+    """Say where each text is. The devices are searched, and all of the hosts' folders."""
+    names = {text.encode(): name for name, text in texts.items()}
+    places: dict[str, set[str]] = {name: set() for name in texts}
     for node in site.nodes:
-        if files_with(text.encode(), site.hosts.folder / f"disk{node.number}"):
-            places.add("devices")
+        for _, text in search(names, site.hosts.folder / f"disk{node.number}"):
+            places[names[text]].add("devices")
         folder = node.state.with_name("ringstead-compute")
-        for path in files_with(text.encode(), folder):
-            places.add("ring" if path.is_relative_to(folder / "disks") else "host's folder")
+        for path, text in search(names, folder):
+            places[names[text]].add("ring" if path.is_relative_to(folder / "disks") else "host's folder")
+    print(places)
     return places
 
 
@@ -98,7 +100,7 @@ def test_planted_texts_are_found_only_without_encryption() -> None:
         texts = new_texts(site)
         site.add_guest(f"{HARDWARE} --user-data {user_data(site)}", memory="256M")
         plant(site, texts, "encrypted")
-        assert {place: places_with(site, text) for place, text in texts.items()} == {place: set() for place in texts}
+        assert found(site, texts) == {place: set() for place in texts}
 
         one(f"server delete {SERVER} --wait")
         one("key encrypt-all off")
@@ -108,4 +110,4 @@ def test_planted_texts_are_found_only_without_encryption() -> None:
         one(f"server create {SERVER} {options} {HARDWARE} --user-data {user_data(site)} --wait")
         one(f"floating-ip attach {FLOATING} {SERVER}")
         plant(site, texts, "plain")
-        assert {place: places_with(site, text) for place, text in texts.items()} == FOUND_IF_PLAIN
+        assert found(site, texts) == FOUND_IF_PLAIN
