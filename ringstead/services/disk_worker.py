@@ -12,17 +12,21 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import trio
 
 from ringstead.processes.life import SETTINGS_VARIABLE, Stop
+from ringstead.processes.time_slice import ask_for_slice
 from ringstead.services.run import run_process
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import ComputeConfig
 from ringstead.settings.config_file import parse
 from ringstead.settings.isolation import isolated
 from ringstead.settings.wire_tls import client_context, server_context
+
+_SLICE_S: Final = 0.004
+"""Longer than any other process's, so that the disks which are not busy, and the guests, need not wait for a core."""
 
 
 async def _run(config: ComputeConfig, assignment: dict[str, Any], stop: Stop, ready: Callable[[], None]) -> None:
@@ -49,6 +53,7 @@ async def _run(config: ComputeConfig, assignment: dict[str, Any], stop: Stop, re
 
 def main() -> int:
     """Run the worker that the command line describes, and return the exit code."""
+    ask_for_slice(_SLICE_S)
     assignment = json.loads(sys.argv[1])
     config = parse(ComputeConfig, os.environ.pop(SETTINGS_VARIABLE), base=Path.cwd(), source=SETTINGS_VARIABLE)
     name = f"{config.title}-worker-{assignment['number']}"
