@@ -42,13 +42,13 @@ KINDS = list(product(("kill", "freeze", "cut"), ("copy", "writer", "takeover", "
 """What happens, and to whom. `takeover` hits the writer's host too, and another host takes the disk meanwhile."""
 WORKER_KINDS = [("kill", "copy's worker"), ("kill", "writer's worker")]
 USUAL_FAULTS = [
-    ("freeze", "copy"),
     ("kill", "writer's worker"),
+    ("freeze", "copy"),
     ("cut", "takeover"),
     ("kill", "all"),
     ("freeze", "takeover"),
 ]
-CALM_FAULTS = [(action, "copy") for action in ("kill", "freeze", "cut")] * 2
+CALM_FAULTS = WORKER_KINDS + [(action, "copy") for action in ("kill", "freeze", "cut")] * 2
 """The long run begins with these. Later a disk seldom has three current copies, and only then is the pause bounded."""
 PAUSE_S_MAX = 5.0
 BUSY_REQUESTS = 30
@@ -154,7 +154,7 @@ class FaultRun:
         random, old = self._random, self.guest
         other = random.choice([host for host in self.hosts.all if host is not self.holder])
         if target.endswith("worker"):
-            await self._kill_worker(other if target == "copy's worker" else self.holder, target)
+            await self._kill_worker(other if target == "copy's worker" else self.holder, target, repair_s_max)
             return
         victims = {"copy": [other], "all": self.hosts.all}.get(target, [self.holder])
         with trio.move_on_after(repair_s_max if target == "copy" else 0.0) as waiting:
@@ -182,9 +182,9 @@ class FaultRun:
         names = "".join(host.name for host in victims)
         print(f"hit {names}, paused {self._pause_s:.1f} s, longest request {old.longest_wait_s:.1f} s")
 
-    async def _kill_worker(self, host, target):
+    async def _kill_worker(self, host, target, repair_s_max):
         """Kill a host's worker, if it gets one in time. It gets none after too many deaths, or during a long repair."""
-        async for _ in polls(WORKER_S_MAX, 0.1):
+        async for _ in polls(max(WORKER_S_MAX, repair_s_max), 0.1):
             for worker in await host.workers():
                 self._pause_s = 0.0
                 with suppress(ProcessLookupError):
@@ -243,6 +243,7 @@ async def test_no_flushed_block_is_lost(folder, request):
             run.guest.scope.cancel()
         with request.getfixturevalue("capsys").disabled():  # asked for earlier, it would hide the progress from `-s`
             print(f"\n{len(faults)} faults, {run.report()}")
+        assert run.pauses_s["kill writer's worker"]
         check_between(run.guest.written, await run.read(), run.guest.sent, "at the end")
         await run.holder.until(all_current)
         await eventually(lambda: all(len(host.files()) == 1 for host in hosts.all), "the layers are merged")

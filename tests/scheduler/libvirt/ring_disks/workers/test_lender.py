@@ -3,6 +3,7 @@
 import fcntl
 import random
 import sys
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
@@ -12,13 +13,16 @@ from bench.disks.hosts import MIB, WAIT_S, all_current
 from ringstead.services.ring_disks import _worker_settings
 from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
 from ringstead.settings.config import ComputeConfig
+from ringstead.settings.wire_tls import client_context, server_context
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.calls import ring
+from scheduler.libvirt.ring_disks.network import Sockets
 from scheduler.libvirt.ring_disks.settings import WorkerSettings
 from scheduler.libvirt.ring_disks.workers import lender, policy, process
 from scheduler.libvirt.ring_disks.workers.calls import ListProcesses
 from scheduler.libvirt.wire import Access
 from tests.scheduler.libvirt.ring_disks.services import services
+from tests.support.listed_nodes import ListedNodes
 
 DATA = random.Random(1).randbytes(4096)
 pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("short_waits")]
@@ -102,3 +106,53 @@ async def test_a_hung_worker_keeps_only_its_copy_from_the_next_service(tmp_path)
             assert {path: path.stat().st_mtime_ns for path in copy.iterdir()} == before
         await a.until(all_current)
         assert not list(folder.iterdir())
+
+
+@asynccontextmanager
+async def with_a_lent_disk(tmp_path, key_file, access):
+    """Three hosts, of which the first has lent `disk` to a real worker. Yields that host and the disk's set."""
+    async with services(tmp_path, access=access) as (a, _, _):
+        config = ComputeConfig(host_name="a", data_dir=a.folder, cluster_key_file=key_file, ring_busy_requests=1)
+        await restart_with(a, _worker_settings(config))
+        await a.create()
+        async with a.open() as disk:
+            await write_until(disk, lambda: a.service.node.borrowers)
+            yield a, next(iter(a.service.node.borrowers))
+
+
+async def test_a_worker_shuts_a_revoked_node_out(tmp_path):
+    """Its open connection to the lent copy ends, and it gets no new one."""
+    nodes = ListedNodes(tmp_path)
+    nodes.store(nodes.open.closed())
+    make_cluster_key(nodes.key_file(1))
+    key = load_wire_key(nodes.key_file(1))
+    own, rightful, revoked = (Access(key, client_context(f), server_context(f)) for f in map(nodes.key_file, (1, 2, 3)))
+    async with with_a_lent_disk(tmp_path, nodes.key_file(1), own) as (a, group):
+        pipe = await Sockets(revoked, lambda sr: None).connect(a.address, group)
+        assert group not in a.service.sockets.work()
+        nodes.store(nodes.open.closed().without(3, is_revoked=True), [1])
+        with trio.fail_after(WAIT_S), pytest.raises(OSError, match=r"closed|reset|EOF"):
+            await pipe.receive_exactly(1)
+        pipe.close()
+        with pytest.raises(OSError):  # noqa: PT011
+            await Sockets(revoked, lambda sr: None).connect(a.address, group)
+        (await Sockets(rightful, lambda sr: None).connect(a.address, group)).close()
+
+
+async def test_a_worker_follows_the_configuration_and_scrubs_within_the_hosts_rate(tmp_path, monkeypatch):
+    make_cluster_key(key_file := tmp_path / "cluster.key")
+    async with with_a_lent_disk(tmp_path, key_file, Access(load_wire_key(key_file))) as (a, group):
+        node = a.service.node
+        wait_for_turn = node.pace.wait_for_turn
+        booked = []
+
+        async def book(size_bytes):
+            booked.append(size_bytes)
+            await wait_for_turn(size_bytes)
+
+        monkeypatch.setattr(node.pace, "wait_for_turn", book)
+        await a.configure(repair_bytes_per_s=100 * MIB)
+        await a.call(ring.ScrubRingDisk("disk"))
+        await a.until(lambda found: found.scrubbed_s)
+        assert sum(booked) >= len(DATA)
+        assert (list(node.borrowers), node.opened) == ([group], {})
