@@ -187,10 +187,13 @@ async def test_a_controller_that_stalls_before_a_revert_does_not_repeat_it(api, 
 
 
 async def test_a_check_names_what_these_hosts_lack(api):
-    """They emulate, confine no guest, and share no storage. How full their own storage is depends on the machine."""
+    """They emulate, confine no guest, and share no storage. Their own storage and drives depend on the machine."""
     check = await api.cloud.ask(CheckPool("hosts"))
     troubles = {(each.area, each.subject) for each in check.findings if each.remedy}
     troubles -= {("storage", "host-1-local"), ("storage", "host-2-local")}
+    of_keys = [each for each in check.findings if each.subject.startswith("keys on ")]
+    assert [each.subject for each in of_keys] == ["keys on host-1", "keys on host-2"]
+    troubles -= {(each.area, each.subject) for each in of_keys}
     assert check.usable
     unconfined = {("permissions", "AppArmor on host-1"), ("permissions", "AppArmor on host-2")}
     assert troubles == {("hypervisors", "host-1"), ("hypervisors", "host-2"), ("storage", "all hosts"), *unconfined}
