@@ -184,16 +184,15 @@ class DownwardMerge(Merge):
 class UpwardMerge(Merge):
     """Copies into the upper layer what it reads from the lower one, and drops that. The upper bits record how far it is."""
 
-    @property
     def _is_first(self) -> bool:
-        """Whether it is still the layout's first possible merge."""
+        """Tell whether it is still the layout's first possible merge."""
         return self._volume.layout.merges()[:1] == [(self._upper, self._lower)] and not self._volume.is_over
 
     async def run(self, turn: Turn, report: Callable[[float], None]) -> None:
         """Merge, unless another merge comes first meanwhile. Raises TryAgain while the ring is full."""
         volume = self._volume
         async with volume.lock:
-            if not self._is_first:
+            if not self._is_first():
                 return
             volume.mirrored = (0, 0)  # a merge downwards that has failed would go on writing
         size_bytes = max(entry.disk.size_bytes for entry in volume.layout.entries)
@@ -202,14 +201,14 @@ class UpwardMerge(Merge):
             async for page, held in pages:
                 report(min(1.0, page * self._page_bytes / size_bytes))
                 async with turn(self._page_bytes), volume.lock:
-                    if not self._is_first:
+                    if not self._is_first():
                         return
                     copied[page] = await self._copy_page(page, held)
                     if len(copied) >= _PAGES_AT_ONCE:
                         await self._free_copied(copied)
                         copied = {}
         async with volume.lock:
-            if not self._is_first:
+            if not self._is_first():
                 return
             await self._free_copied(copied)
             async with volume.quiesced():
@@ -225,7 +224,7 @@ class UpwardMerge(Merge):
             return
         # A root holds everything. Its holes matter only where a crash has left data without a bit in the upper layer.
         offset = 0
-        while offset < size_bytes and self._is_first:
+        while offset < size_bytes and self._is_first():
             end = min(offset + _SCAN_BYTES, size_bytes)
             found = await volume.next_data((self._upper, self._lower), offset, end)
             start, offset = found or (end, end)
