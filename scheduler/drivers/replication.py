@@ -74,7 +74,7 @@ class DiskEncryption:
     master_id: str
     """The master key that has wrapped its key."""
     has_plain_data: bool = False
-    """Whether data from before it was encrypted is left, in any copy that answers."""
+    """Whether data from before it was encrypted is left, also in a copy that is behind or away."""
     layers_left: int = 0
     """How many layers are still to be encrypted with its newest key."""
     progress: float | None = None

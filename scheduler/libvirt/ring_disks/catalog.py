@@ -154,12 +154,15 @@ class Group:
 
     @cached_property
     def encryption(self) -> DiskEncryption | None:
-        """How far the set is encrypted; None if it has no key. A copy that is behind may still have plain layers."""
+        """How far the set is encrypted; None if it has no key. A copy that is behind or away may still have plain layers."""
         layout = self.record.layout
         if not layout.keys:
             return None
         records = [self.record, *(each.record for each in self.answers.values() if each.record is not None)]
-        has_plain_data = any(each.layout.has_plain_layers for each in records)
+        is_plain_away = any(
+            store in self.record.stores and store not in self.answers for store in self.record.plain_stores
+        )
+        has_plain_data = is_plain_away or any(each.layout.has_plain_layers for each in records)
         progress = None if self.work is None else self.work.converted
         return DiskEncryption(layout.keys[-1].key.master_id, has_plain_data, layout.unconverted_count, progress)
 

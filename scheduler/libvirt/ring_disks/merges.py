@@ -20,8 +20,10 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
 
+import trio
+
 from scheduler.drivers.hypervisor import TryAgain
-from scheduler.libvirt.ring_disks.layout import data_file
+from scheduler.libvirt.ring_disks.layout import Layout, data_file
 from scheduler.libvirt.ring_disks.messages import EXTENTS
 from scheduler.libvirt.ring_disks.pace import Turn
 from scheduler.libvirt.ring_disks.spans import Span, Spans, data_runs, overlaps
@@ -184,9 +186,17 @@ class DownwardMerge(Merge):
 class UpwardMerge(Merge):
     """Copies into the upper layer what it reads from the lower one, and drops that. The upper bits record how far it is."""
 
+    def __init__(self, volume: Volume, upper: int, lower: int) -> None:
+        super().__init__(volume, upper, lower)
+        self._checked: Layout | None = None
+        """The last layout in which this merge came first."""
+
     def _is_first(self) -> bool:
-        """Tell whether it is still the layout's first possible merge."""
-        return self._volume.layout.merges()[:1] == [(self._upper, self._lower)] and not self._volume.is_over
+        """Tell whether it is still the layout's first possible merge. It is asked for each page."""
+        layout = self._volume.layout
+        if layout is not self._checked and layout.merges()[:1] == [(self._upper, self._lower)]:
+            self._checked = layout
+        return layout is self._checked and not self._volume.is_over
 
     async def run(self, turn: Turn, report: Callable[[float], None]) -> None:
         """Merge, unless another merge comes first meanwhile. Raises TryAgain while the ring is full."""
@@ -197,54 +207,88 @@ class UpwardMerge(Merge):
             volume.mirrored = (0, 0)  # a merge downwards that has failed would go on writing
         size_bytes = max(entry.disk.size_bytes for entry in volume.layout.entries)
         copied: Map = {}
+        lacks_room = False
+        furthest = 0
         async with aclosing(self._pages(size_bytes)) as pages:
-            async for page, held in pages:
-                report(min(1.0, page * self._page_bytes / size_bytes))
-                async with turn(self._page_bytes), volume.lock:
+            async for page in pages:
+                if not self._is_first():
+                    return
+                needs_room = bool(self._missing(page))
+                if needs_room and self._stream.is_full:  # go on, to free what the upper layer hides already
+                    lacks_room = True
+                    continue
+                furthest = max(furthest, page * self._page_bytes)
+                report(min(1.0, furthest / size_bytes))
+                async with turn(self._page_bytes if needs_room else 0), volume.lock:
                     if not self._is_first():
                         return
-                    copied[page] = await self._copy_page(page, held)
+                    bits = await self._copy_page(page)
+                    if bits is None:
+                        lacks_room = True
+                        continue
+                    copied[page] = bits
                     if len(copied) >= _PAGES_AT_ONCE:
                         await self._free_copied(copied)
                         copied = {}
         async with volume.lock:
             if not self._is_first():
                 return
-            await self._free_copied(copied)
+            if copied:
+                await self._free_copied(copied)
+            if lacks_room:
+                raise TryAgain("the ring is full, so the disk's encryption waits")
             async with volume.quiesced():
                 await volume.commit(lambda layout: layout.merged_upwards(self._upper, self._lower))
 
-    async def _pages(self, size_bytes: int) -> AsyncGenerator[tuple[int, int]]:
-        """Yield the number of each page that is left to do, with the bits of the sectors that the lower layer holds."""
+    def _missing(self, page: int) -> int:
+        """Return the bits of a page's sectors that the upper layer still reads from the lower one."""
         volume = self._volume
-        if self._lower in volume.maps:
-            for page, held in sorted(volume.maps[self._lower].items()):
-                if held & ~volume.maps.get(self._upper, {}).get(page, 0):
-                    yield page, held
+        is_root = self._lower not in volume.maps
+        held = volume.all_sectors if is_root else volume.maps[self._lower].get(page, 0)
+        return held & ~volume.written_sectors(self._upper, page)
+
+    async def _pages(self, size_bytes: int) -> AsyncGenerator[int]:
+        """Yield the pages in which the lower layer has data, and then those of its holes that matter.
+
+        A hole of a layer with a map may hide its parent's data. One of a root matters only where the upper layer has data,
+        which a crash may have left without a bit.
+        """
+        async for page in self._pages_with_data(self._lower, size_bytes):
+            yield page
+        if self._lower in self._volume.maps:
+            for page in sorted(self._volume.maps[self._lower]):
+                await trio.lowlevel.checkpoint()
+                if self._is_first() and self._missing(page):
+                    yield page
             return
-        # A root holds everything. Its holes matter only where a crash has left data without a bit in the upper layer.
+        async for page in self._pages_with_data(self._upper, size_bytes):
+            if self._is_first() and self._missing(page):
+                yield page
+
+    async def _pages_with_data(self, layer: int, size_bytes: int) -> AsyncGenerator[int]:
+        """Yield the numbers of the pages in which a layer may have data."""
         offset = 0
         while offset < size_bytes and self._is_first():
             end = min(offset + _SCAN_BYTES, size_bytes)
-            found = await volume.next_data((self._upper, self._lower), offset, end)
-            start, offset = found or (end, end)
+            found = await self._volume.next_data((layer,), offset, end)
+            if found is None:
+                offset = end
+                continue
+            start, offset = found
             for page in range(start // self._page_bytes, -(-offset // self._page_bytes)):
-                if volume.maps.get(self._upper, {}).get(page) != volume.all_sectors:
-                    yield page, volume.all_sectors
-            while volume.maps.get(self._upper, {}).get(offset // self._page_bytes) == volume.all_sectors:
-                offset += self._page_bytes
+                yield page
 
-    async def _copy_page(self, page: int, held: int) -> int:
-        """Copy those sectors in `held` that the guest has not written, and return their bits. Raises TryAgain."""
+    async def _copy_page(self, page: int) -> int | None:
+        """Copy a page's missing sectors, and return their bits; None if the ring is full. Raises TryAgain."""
         volume = self._volume
-        wanted = held & ~volume.written_sectors(self._upper, page)
+        wanted = self._missing(page)
         if not wanted:
             return 0
         await self._prepare_read(self._lower, page)
         part = await self._read(self._lower, list(volume.spans(page, wanted)))
         if self._stream.is_full:
-            raise TryAgain("the ring is full, so the disk's encryption waits")
-        wanted &= ~volume.written_sectors(self._upper, page)
+            return None
+        wanted &= self._missing(page)  # the guest may have written meanwhile
         self._write(self._upper, part, list(volume.spans(page, wanted)))
         return wanted
 

@@ -5,9 +5,11 @@ They are stored and sent, so a new field needs a default.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.libvirt.ring_disks.layout import Layout
 
 FULL: Final = "its file system is full"
@@ -70,6 +72,8 @@ class Record:
     bad_blocks: tuple[BadBlocks, ...] = ()
     unverified_count: int = 0
     """How many blocks got a checksum that no second copy had confirmed."""
+    plain_stores: tuple[str, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
+    """The stores that were not current when the last plain layer went, and have not been since."""
 
     @property
     def write_lock(self) -> WriteLock | None:
@@ -91,6 +95,17 @@ class Record:
         """Return the record with these members and this replacement. The stores that leave are noted as former ones."""
         former = tuple(sorted({*self.former, *self.stores} - {*members, incoming}))
         return replace(self, members=members, incoming=incoming, outgoing=outgoing, former=former)
+
+    def with_layout(self, layout: Layout, current: Collection[str]) -> Record:
+        """Return the record with that layout. If that ends its plain layers, the copies that are not `current` keep them."""
+        if not self.layout.has_plain_layers or layout.has_plain_layers:
+            return replace(self, layout=layout)
+        return replace(self, layout=layout, plain_stores=tuple(store for store in self.stores if store not in current))
+
+    def with_caught_up(self, current: Collection[str]) -> Record:
+        """Return the record in which only those of its stores count as plain that are still not `current`."""
+        behind = [store for store in self.plain_stores if store in self.stores and store not in current]
+        return replace(self, plain_stores=tuple(behind))
 
     def deleted(self) -> Record:
         """Return the tombstone of this record: it says that the set is deleted, and has no layers."""

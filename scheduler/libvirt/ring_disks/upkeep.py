@@ -24,7 +24,8 @@ import structlog
 import trio
 
 from ringstead_common.waiting import backoff_s
-from scheduler.drivers.hypervisor import HypervisorError, Refused
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.libvirt.master_keys import KeyMissing
 from scheduler.libvirt.ring_disks.catalog import Catalog, Group
 from scheduler.libvirt.ring_disks.keys import needs_wrapping
 from scheduler.libvirt.ring_disks.layout import Layout
@@ -44,7 +45,7 @@ CLEAN_EVERY: Final = 3
 _AGAIN_S: Final = 5.0, 300.0
 """Between two attempts at the same set. It doubles while they don't help."""
 _CONVERTING_MAX: Final = 4
-_WRAP_AGAIN_S: Final = 30.0
+_KEYS_AGAIN_S: Final = 30.0
 
 log = structlog.get_logger("scheduler.disks")
 
@@ -73,7 +74,7 @@ class Upkeep:
         self._node = node
         self._retries: dict[str, tuple[float, int]] = {}
         """By set: when to try again, and how many attempts have not helped."""
-        self._wrap_again_s: dict[str, float] = {}
+        self._keys_again_s: dict[str, float] = {}
         """By set: when to look again for a master key that was missing."""
         self._removing: set[tuple[str, str]] = set()
         self._orphaned_since_s: dict[tuple[str, str], float] = {}
@@ -93,7 +94,7 @@ class Upkeep:
                 if group.id not in node.opened and group.id not in node.moving and group.id not in node.lent:
                     self._open_if_needed(group)
             self._retries = {group: again for group, again in self._retries.items() if group in catalog.groups}
-            self._wrap_again_s = {group: at_s for group, at_s in self._wrap_again_s.items() if group in node.opened}
+            self._keys_again_s = {group: at_s for group, at_s in self._keys_again_s.items() if group in node.opened}
             self._remove_old_copies(catalog)
             with trio.move_on_after(EVERY_S[1]):
                 await node.changed.until(partial(self._has_news, generation))
@@ -179,9 +180,10 @@ class Upkeep:
         has_leftovers = bool(layout.merges() or (layout.spare and not has_write_lock))
         is_making_progress = writer.is_working and (writer.is_serving or writer.is_equalizing)
         may_change = writer.is_serving and layout.holder in ("", node.host)
-        if may_change and needs_wrapping(layout, node.config.master_id) and self._may_wrap(writer.group):
+        may_use_keys = self._may_use_keys(writer.group)
+        if may_change and may_use_keys and needs_wrapping(layout, node.config.master_id):
             self._start_job(opened, partial(self._wrap_keys, opened))
-        elif may_change and has_leftovers:
+        elif may_change and has_leftovers and (may_use_keys or not _needs_keys(opened)):
             self._start_job(opened, partial(self._merge, opened))
         elif opened.user_count or now_s < opened.used_s + LINGER_S:
             return
@@ -211,19 +213,14 @@ class Upkeep:
             opened.converted = None
             node.listing_changed()
 
-    def _may_wrap(self, group: str) -> bool:
-        """Tell whether to try now to wrap a set's keys anew. A host that lacks the master key must do its other work."""
-        return trio.current_time() >= self._wrap_again_s.get(group, 0.0)
+    def _may_use_keys(self, group: str) -> bool:
+        """Tell whether to try work that needs a set's keys. A host that lacks them must do its other work, or let go."""
+        return trio.current_time() >= self._keys_again_s.get(group, 0.0)
 
     async def _wrap_keys(self, opened: OpenSet) -> None:
         """Wrap a set's keys by the master key that is in force. The data stays as it is."""
         node = self._node
-        group = opened.writer.group
-        try:
-            wrapped = await node.machine.keys.wrapped_anew(opened.writer.record.layout, node.config.master_id)
-        except Refused:
-            self._wrap_again_s[group] = trio.current_time() + _WRAP_AGAIN_S
-            raise
+        wrapped = await node.machine.keys.wrapped_anew(opened.writer.record.layout, node.config.master_id)
 
         def with_wrapped(layout: Layout) -> Layout:
             return replace(layout, keys=tuple(wrapped.get(each, each) for each in layout.keys))
@@ -239,6 +236,8 @@ class Upkeep:
             try:
                 await work()
             except HypervisorError as error:
+                if isinstance(error, KeyMissing):
+                    self._keys_again_s[opened.writer.group] = trio.current_time() + _KEYS_AGAIN_S
                 log.info("work on a disk has to wait", group=opened.writer.group, reason=str(error))
                 await trio.sleep(_AGAIN_S[0])
             finally:
@@ -279,6 +278,13 @@ class Upkeep:
                 await self._node.machine.blocking(partial(self._node.stores[copy.store].remove, copy))
         finally:
             self._removing.discard((copy.store, copy.group))
+
+
+def _needs_keys(opened: OpenSet) -> bool:
+    """Tell whether a set's next merge converts data, and its volume has not unwrapped the keys for that."""
+    layout = opened.writer.record.layout
+    converts = any(layout.key_number(upper) != layout.key_number(lower) for upper, lower in layout.merges()[:1])
+    return converts and (opened.volume is None or opened.volume.lacks_keys)
 
 
 def _deleted_if_empty(record: Record) -> Record:

@@ -466,7 +466,7 @@ class Volume:
             if record.write_lock != self.writer.write_lock:
                 raise Superseded("the disk has just been deleted")
             write_lock = None if releases else record.write_lock
-            return replace(record, layout=layout).with_write_lock(write_lock)
+            return record.with_layout(layout, self.writer.current).with_write_lock(write_lock)
 
         with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
             await self.writer.change(changed)

@@ -645,6 +645,8 @@ class Writer:
             record = next_members(self.record, self.current)
             if record != self.record:
                 await self._replace_member(links)
+            if self.record != self.record.with_caught_up(self.current):
+                await self.change(lambda record: record.with_caught_up(self.current))
             by_priority = sorted(learners, key=lambda link: (link.store in slow, link.store not in record.members))
             for learner in by_priority:
                 if await self._catch_up(repair, replace(party, purpose=Purpose.CATCH_UP, target=learner)):

@@ -12,9 +12,11 @@ from typing import TypeAlias
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, VhdImage
 from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, ImageSource, Progress, Refused, TryAgain
 from scheduler.drivers.nbd import NbdClient
+from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.blocks import allocated_blocks, data_blocks, opened_disk, read_block, read_blocks
 from scheduler.libvirt.calls.disks import GrowDisk, MakeDisk, Source, Upload
 from scheduler.libvirt.controller.hosts import Hosts
+from scheduler.libvirt.controller.verbs.ring import Ring
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk
 
@@ -47,7 +49,8 @@ class Volumes:
             disk = replace(disk, server_id=server_id, attached_to=server_id, holder=host)
         send: _Send = partial(self._hosts.call, host) if report else self._hosts.agent(host).call
         is_new = not self._hosts.view.copies_of(disk.disk_id)
-        call = MakeDisk(disk, is_new=is_new, encrypts=self._needs_key(server_id, [spec, *siblings]))
+        encrypts = self._needs_key(server_id, [spec, *siblings]) or await self._encrypts_all(spec)
+        call = MakeDisk(disk, is_new=is_new, encrypts=encrypts)
         if spec.image is not None:
             made = await self._from_image(replace(call, image_id=spec.image_id), spec.image, send, progress)
         else:
@@ -56,6 +59,10 @@ class Volumes:
         assert made is not None
         progress(1.0)
         return made
+
+    async def _encrypts_all(self, spec: DiskSpec) -> bool:
+        """Whether that storage is to encrypt every new disk. The host may not have been told so yet."""
+        return spec.sr == RING_SR and bool((await Ring(self._hosts).settings()).encrypts)
 
     def _needs_key(self, server_id: str, specs: Iterable[DiskSpec]) -> bool:
         """Whether a new disk copies or replaces an encrypted one, or joins a server that has one."""

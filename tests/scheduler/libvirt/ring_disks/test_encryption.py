@@ -86,6 +86,23 @@ async def test_a_disk_is_converted_under_its_guest_and_its_backups_stay_incremen
         assert await a.call(ring.RingChanges("old", "new")) == [1, 3]
 
 
+async def test_a_disk_counts_as_plain_until_a_copy_that_was_away_is_converted(tmp_path):
+    async with services(tmp_path) as hosts:
+        a, _, c = hosts
+        await fill(a)
+        await a.until(all_current)
+        await c.stop()
+        await a.call(ring.EncryptRingDisk("disk"))
+        await a.until(lambda copies: copies.encryption and not copies.encryption.layers_left)
+        assert (await a.call(ring.ListRingDisks())).disks[0].replication.encryption.has_plain_data
+        await c.start()
+        await a.until(is_converted)
+        await a.until_node(lambda node: not any(each.record.plain_stores for each in node.catalog.groups.values()))
+        assert not hosts_with_text(hosts)
+        await c.stop()
+        assert not (await a.call(ring.ListRingDisks())).disks[0].replication.encryption.has_plain_data
+
+
 async def test_data_that_a_crash_has_left_without_its_bit_does_not_appear(tmp_path, monkeypatch):
     """It lies where the plain layer has a hole, and the encrypted layer loses its map when the conversion ends."""
     async with services(tmp_path) as (a, _, _):

@@ -287,10 +287,11 @@ class Episode:
             await self._take_over()
 
     async def convert_on_a_full_ring(self) -> None:
-        """A conversion meets a full ring. The disk stays readable, its snapshot can be deleted, and it ends with room."""
+        """A conversion meets a full ring. The disk stays readable, and deleting its snapshot makes room for the rest."""
         if not self._has_checksums:
             return
         disk = self._disk
+        await self._delete_snapshots()
         await disk.guest.write(self._sectors)
         await disk.snapshot(is_read=False)
         await disk.guest.write(self._sectors[4:])
@@ -304,7 +305,7 @@ class Episode:
                 await self._read_all()
             with within(3 * WAIT_S_MAX, "a full ring deletes no snapshot during a conversion"):
                 await self._delete_snapshots()
-            await trio.sleep(3.0)
+            await self._calm.wait(lambda: "" if self._is_converted() else "a deletion frees nothing for a conversion")
         await self._calm.settle()
         await self._read_all()
 
