@@ -24,6 +24,8 @@ THIN_BYTES: Final = 4096 * MIB
 SMALL_WRITES: Final = ("--rw=randwrite", "--bs=4k", "--iodepth=32", "--fsync=64")
 LARGE_WRITES: Final = ("--rw=write", "--bs=1m", "--iodepth=4", "--fsync=32")
 _READS: Final = ("--rw=randread", "--bs=4k", "--iodepth=32")
+_WARM_UP_S: Final = 3.0
+_WARM_UP_COUNT: Final = 3
 _PROTOTYPE_ROW: Final = re.compile(r"^\| (.+) \| ([\d,]+) \| ([\d,]+) us, ([\d,]+) us \|$", re.MULTILINE)
 
 
@@ -97,8 +99,18 @@ def add_full_disk(store: DiskStore) -> None:
     fio(store.uri("full"), *LARGE_WRITES)
 
 
+def _start_workers(store: DiskStore) -> None:
+    """Keep the full disk busy until it has its worker processes, so that their start falls into no run."""
+    for _ in range(_WARM_UP_COUNT):
+        if not store.lacks_workers():
+            return
+        fio(store.uri("full"), *SMALL_WRITES, "--time_based", seconds=_WARM_UP_S)
+
+
 def _run(store: DiskStore, case: Case, seconds: float) -> Result:
     name = "thin" if case.start is Start.THIN else "full"
+    if name == "full":
+        _start_workers(store)
     match case.start:
         case Start.THIN:
             store.create(name, THIN_BYTES)

@@ -43,12 +43,16 @@ class DiskStore(Protocol):
     def cpu_s(self) -> list[float]:
         """Return each host's CPU time so far, the writer's first. Empty for a system that is not the ring."""
 
+    def lacks_workers(self) -> bool:
+        """Tell whether a disk's load would start further processes."""
+
 
 class Ring:
     """Host `a` holds the disks."""
 
-    def __init__(self, hosts: Hosts) -> None:
+    def __init__(self, hosts: Hosts, *, is_this_version: bool = True) -> None:
         self.hosts, self._holder = hosts, hosts.all[0]
+        self._is_this_version = is_this_version
 
     def create(self, name: str, size_bytes: int) -> None:
         """See `DiskStore`."""
@@ -81,6 +85,10 @@ class Ring:
         """See `DiskStore`. A service's worker processes count too."""
         return [exact_cpu_of(host.pid) for host in self.hosts.all]
 
+    def lacks_workers(self) -> bool:
+        """See `DiskStore`. Another version is not asked, because it may have none."""
+        return self._is_this_version and not all(trio.run(host.workers) for host in self.hosts.all)
+
 
 class _ThroughQemu:
     """Each disk has a qemu-storage-daemon, which runs the block driver that a guest's QEMU would."""
@@ -94,6 +102,9 @@ class _ThroughQemu:
 
     def cpu_s(self) -> list[float]:
         return []
+
+    def lacks_workers(self) -> bool:
+        return False
 
     def close(self) -> None:
         for name in list(self._daemons):
@@ -182,7 +193,7 @@ def ring_store(
         for host in hosts.all:
             host.checkout = checkout or host.checkout
         trio.run(partial(hosts.start, encrypts=encrypts))
-        yield Ring(hosts)
+        yield Ring(hosts, is_this_version=checkout is None)
 
 
 @contextmanager
