@@ -13,24 +13,32 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, chdir, contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
-from ringstead.errors import ClusterDown, ServiceFailed
+from ringstead.errors import ClusterDown, ConfigError, ServiceFailed
 from ringstead.node import network
 from ringstead.node.in_place import UNIT, Program
 from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
 from ringstead.node.ownership import give_tree
+from ringstead.node.settings import load_settings
 from ringstead.node.state import AGENT, COMPUTE, Node
 from ringstead.one_machine.up import SUPERVISOR
 from ringstead.processes.control import Answer, ask, control_path
 from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
+from ringstead.settings.cluster_key import load_key_generations
 from ringstead.settings.config import NETWORK_SOCKET, RING_DISKS
+from ringstead.settings.master_key_file import master_key_path, parse_master_keys, read_master_keys
 
 NETWORK_UNIT: Final = "ringstead-network.service"
 _RESTART_S_MAX: Final = 120.0
+_START_S_MAX: Final = 1800.0
+"""As in the systemd unit: after a crash, devices replay their logs."""
+_STOP_S_MAX: Final = 300.0
+_IN_PLACE_S_MAX: Final = 600.0
+"""For a restart in place. The devices have stopped in order, and a package's upgrade holds dpkg's lock meanwhile."""
 _HOST_START_S_MAX: Final = 300.0
 """At its first connection, libvirt starts each emulator to ask what it can do."""
 _HOST_DEATHS_MAX: Final = 2
@@ -86,6 +94,27 @@ def as_owner_of(file: Path) -> Iterator[None]:
         os.setgroups(groups)
 
 
+def check_readable(node: Node) -> None:
+    """Check that new services could read the settings and the keys. The running ones may have read them earlier.
+
+    A master key file may be missing, as before `key master add`. Raises ConfigError.
+    """
+    key_file = node.directory.key_file
+    custom_files = [node.proxy().master_key_file]
+    if node.settings.config.run_compute and node.compute().master_key_file:
+        custom_files.append(node.compute().master_key_file)
+    owned = node.directory.path if has_unit(node) else key_file  # systemd does not follow the key's owner
+    try:
+        with chdir("/"), as_owner_of(owned):
+            load_settings(node.settings.file)
+            load_key_generations(key_file)
+            for custom_file in custom_files:
+                path = master_key_path(key_file, custom_file)
+                parse_master_keys(read_master_keys(path), path)
+    except (ConfigError, OSError) as error:
+        raise ConfigError(f"the node was not restarted, because its user can't use a file: {error}") from error
+
+
 def is_running(node: Node) -> bool:
     """Whether its supervisor answers."""
     return bool(_supervisor(node))
@@ -123,10 +152,33 @@ def start(node: Node) -> None:
             start_new_session=True,
             env=program.environment,
         )
-    while not _supervisor(node).get("ready"):
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(_POLL_S)
-            raise _start_failure(node)
+    try:
+        _await_ready(node, process.pid, _START_S_MAX)
+    finally:
+        process.poll()
+
+
+def _await_ready(node: Node, pid: int, timeout_s: float) -> None:
+    """Wait until the supervisor with that pid is ready. Raises ServiceFailed if it ends, or takes longer."""
+    deadline_s = time.monotonic() + timeout_s
+    try:
+        handle = pidfd_open(pid)
+    except ProcessLookupError:
+        raise _start_failure(node) from None
+    try:
+        while not _supervisor(node).get("ready"):
+            if _ends_within(handle, _POLL_S):
+                raise _start_failure(node)
+            if time.monotonic() > deadline_s:
+                raise ServiceFailed(f"the node is not ready after {timeout_s:.0f} s; see {node.directory.logs_dir}")
+    finally:
+        os.close(handle)
+
+
+def _ends_within(handle: int, timeout_s: float) -> bool:
+    """Wait for the end of the process with that pidfd, and return whether it has ended."""
+    ended, _, _ = select.select([handle], [], [], timeout_s)
+    return bool(ended)
 
 
 def _program(node: Node) -> Program:
@@ -177,17 +229,7 @@ def restart_in_place(node: Node) -> None:
     answer = ask(control_path(node.directory.run_dir, SUPERVISOR), "restart", program=asdict(_program(node)))
     if error := answer.get("error"):
         raise ServiceFailed(f"the node was not restarted: {error}")
-    try:
-        handle = pidfd_open(answer["pid"])
-    except ProcessLookupError:
-        raise _start_failure(node) from None
-    try:
-        while not _supervisor(node).get("ready"):
-            has_ended, _, _ = select.select([handle], [], [], _POLL_S)
-            if has_ended:
-                raise _start_failure(node)
-    finally:
-        os.close(handle)
+    _await_ready(node, answer["pid"], _IN_PLACE_S_MAX)
 
 
 def await_host(node: Node) -> None:
@@ -216,7 +258,8 @@ def stop(node: Node) -> None:
             handle = pidfd_open(pid)
             try:
                 pidfd_send_signal(handle, signal.SIGTERM)
-                select.select([handle], [], [])
+                if not _ends_within(handle, _STOP_S_MAX):
+                    raise ServiceFailed(f"the node (process {pid}) has not stopped after {_STOP_S_MAX:.0f} s")
             finally:
                 os.close(handle)
 
@@ -243,6 +286,11 @@ def _supervisor(node: Node) -> Answer:
 
 
 def _systemctl(*words: str, unit: str = UNIT) -> None:
-    done = subprocess.run(["systemctl", *words, unit], capture_output=True, text=True, check=False)
+    command = ["systemctl", *words, unit]
+    timeout_s = _STOP_S_MAX + _START_S_MAX
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=timeout_s)
+    except subprocess.TimeoutExpired:
+        raise ServiceFailed(f"{' '.join(command)} has not ended after {timeout_s:.0f} s") from None
     if done.returncode:
-        raise ServiceFailed(f"systemctl {' '.join(words)} {unit}: {done.stderr.strip()}")
+        raise ServiceFailed(f"{' '.join(command)}: {done.stderr.strip()}")

@@ -54,41 +54,37 @@ CERTIFICATE_POLL_S: Final = 5.0
 log = structlog.get_logger("ringstead.node")
 
 
-def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[[str], None]) -> None:
-    """Run until told to stop. `loads` is as for `ringstead up`. Raises RingsteadError."""
-    with in_place.inheritance() as inherited:
-        running = _run(node, loads, say, inherited)
-    if running is not None and running.successor is not None:
-        in_place.execute(running.successor, running.handover)
-
-
-def _run(
+def run_node(
     node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[[str], None], inherited: Handover | None
-) -> _Running | None:
-    """Run the services until they have stopped. Returns None if the node has left its cluster before they began."""
+) -> None:
+    """Run until told to stop. `loads` is as for `ringstead up`. Raises RingsteadError."""
     if node.left_file.exists():
         raise ConfigError(left_text(node))
     directory = node.directory
     check_node_folder(directory)
     check_address(node)
     notify_socket = os.environ.pop("NOTIFY_SOCKET", "")
-    with up.lock(directory), ExitStack() as stack:
+    with ExitStack() as until_successor, ExitStack() as stack:
+        stack.enter_context(up.lock(directory))
         check_port(node.settings.config.listen, node.settings.config.port, "port")
         note_home(directory)
         remove_stale_sockets(directory, inherited.name if inherited else "")
         _prepare_keys(node)
         if node.left_file.exists():
             say(left_text(node))
-            return None
+            return
         shape = node.write_services()
         servers = stack.enter_context(up.fork_servers(loads, say))  # late, so that the pages touched above are shared
         logs.set_up(up.SUPERVISOR, file=directory.logs_dir / f"{up.SUPERVISOR}.log")
         servers = {**servers, AGENT: servers["proxy"]} if "proxy" in servers else {}
         supervisor = Supervisor(_specs(node, shape), servers, inherited)
         running = _Running(node, shape, supervisor, notify_socket, say)
+        until_successor.enter_context(in_place.handing_over(supervisor))
         with one_failure():
             run_until_stopped(running.run)
-    return running
+        stack.close()
+        if running.successor is not None:
+            in_place.execute(running.successor, supervisor.handover)
 
 
 def _prepare_keys(node: Node) -> None:
@@ -232,18 +228,20 @@ class _Running:
         self._ending = Stop()
         """Set for a stop, and for a restart in place."""
         self._unit_settings = in_place.unit_settings()
-        self.successor: in_place.Program | None = None
-        """What this process is to execute once `run` has returned."""
+        self._next_program: in_place.Program | None = None
+        self._stop = Stop()
+        """Set for a stop alone."""
 
     @property
-    def handover(self) -> Handover | None:
-        """The disk service, if it runs on for the successor."""
-        return self._supervisor.handover
+    def successor(self) -> in_place.Program | None:
+        """What this process is to execute once `run` has returned. A stop wins over a restart, however late it comes."""
+        return None if self._stop.asked else self._next_program
 
     async def run(self, stop: Stop) -> None:
         async def ready(_: Mapping[str, Any]) -> Answer:
             return {"ready": self._ready and not self._ending.asked, "pid": os.getpid()}
 
+        self._stop = stop
         stop.on_hangup = self._reload
         operations = up.control_operations(self._supervisor, lambda: _specs(self._node, self._shape), self._ending)
         operations |= {
@@ -265,7 +263,6 @@ class _Running:
     async def _end_when_asked(self, stop: Stop) -> None:
         """Stop all services once that is asked for. It turns a restart that has begun into a stop."""
         await stop.wait()
-        self.successor = None
         self._supervisor.keeps = ""
         self._ending.set()
 
@@ -284,9 +281,9 @@ class _Running:
         """Begin a restart in place. Without systemd, the request says how to start the next supervisor."""
         await self._may_restart(request)
         if self._notify_socket:
-            self.successor = in_place.own_program(self._notify_socket)
+            self._next_program = in_place.own_program(self._notify_socket)
         else:
-            self.successor = in_place.Program(**request["program"])
+            self._next_program = in_place.Program(**request["program"])
         log.info("the node restarts in place")
         self._notify("RELOADING=1")
         self._supervisor.keeps = RING_DISKS

@@ -44,7 +44,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NoReturn
 
-from ringstead.processes.life import die_with_parent
+from ringstead.processes.life import STOP_SIGNALS, die_with_parent
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _REQUEST_BYTES_MAX: Final = 128 * 1024
@@ -224,6 +224,7 @@ def _run_server(connection: socket.socket, supervisor: int, load: Callable[[], N
     code = 1
     try:
         os.setpgid(0, 0)  # a Ctrl-C is for the supervisor
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)  # a restart in place has blocked them
         die_with_parent(supervisor)
         close_others(0, 1, 2, connection.fileno())
         show_command(("ringstead:", "fork server"))

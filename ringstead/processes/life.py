@@ -39,6 +39,7 @@ READY_VARIABLE: Final = "RINGSTEAD_READY_FD"
 SETTINGS_VARIABLE: Final = "RINGSTEAD_PARENT_SETTINGS"
 """In TOML, for a child that must have the settings with which its parent runs."""
 READY_LINE: Final = b"ready\n"
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_GET_PDEATHSIG: Final = 2
@@ -142,7 +143,8 @@ def run_until_stopped(
         poll_in_step(os.getppid() if is_supervised() else os.getpid(), time.monotonic())
         stop = Stop(read_settings)
         in_terminal = signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN and has_terminal()
-        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
+        with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)  # a restart in place has blocked them
             async with trio.open_nursery() as nursery:
 
                 async def listen() -> None:

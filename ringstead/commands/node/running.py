@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from ringstead.errors import ServiceFailed, UsageError
-from ringstead.node import launch, network
+from ringstead.node import in_place, launch, network
 from ringstead.node.keys.standing import admit_command, unlisted_file
 from ringstead.node.location import node_file
 from ringstead.node.run import check_address, run_node
@@ -23,15 +23,17 @@ from ringstead.settings.config import RING_DISKS
 @click.command()
 def run() -> None:
     """Run this node in the foreground. This is for systemd and containers."""
-    from ringstead.services.run import HOST_LOADS, NODE_LOADS
 
     def say(line: str) -> None:
         with suppress(OSError):  # nobody reads it: no reason to stop
             click.echo(f"ringstead: {line}", err=True)
 
-    node = Node.load(node_file())
-    launch.become_owner(node)
-    run_node(node, HOST_LOADS if node.settings.config.run_compute else NODE_LOADS, say)
+    with in_place.inheritance() as inherited:
+        from ringstead.services.run import HOST_LOADS, NODE_LOADS
+
+        node = Node.load(node_file())
+        launch.become_owner(node)
+        run_node(node, HOST_LOADS if node.settings.config.run_compute else NODE_LOADS, say, inherited)
 
 
 @click.command("run-network")
@@ -84,6 +86,7 @@ def restart(controller: bool) -> None:
         return
     from ringstead.commands.node.interruption import warn_of_restart
 
+    launch.check_readable(node)
     node.settings.check_certificate()
     check_address(node)
     obstacle = launch.obstacle_to_restart(node)

@@ -1,12 +1,14 @@
 """A supervisor with one forked service at the socket SOCKET, which restarts in place into COMMAND.
 
 Usage: restarting.py SOCKET [COMMAND...]. Each program prints its own pid, and that of the service that answers.
-With the COMMAND `fail` it gives up at once.
+With the COMMAND `fail` it gives up at once. With $SIGNAL_AT `end` or `start`, it gets SIGTERM just before or after `execve`.
 """
 
 import os
+import signal
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -14,7 +16,7 @@ import trio
 from ringstead.node import in_place
 from ringstead.processes import logs
 from ringstead.processes.fork_server import ForkServer
-from ringstead.processes.life import Stop
+from ringstead.processes.life import Stop, run_until_stopped
 from ringstead.processes.supervisor import Handover, ServiceSpec, Supervisor
 
 
@@ -24,8 +26,7 @@ def report(path: Path) -> None:
         print(os.getpid(), int(client.recv(20)), flush=True)
 
 
-async def supervise(supervisor: Supervisor, path: Path) -> None:
-    stop = Stop()
+async def supervise(supervisor: Supervisor, path: Path, stop: Stop) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(supervisor.run, stop)
         await supervisor.started.wait()
@@ -38,19 +39,35 @@ async def supervise(supervisor: Supervisor, path: Path) -> None:
         stop.set()
 
 
+def signal_at(moment: str) -> None:
+    if os.environ.get("SIGNAL_AT") == moment:
+        os.kill(os.getpid(), signal.SIGTERM)
+
+
+async def await_stop(stop: Stop) -> None:
+    await stop.wait()
+    print("asked to stop", flush=True)
+
+
 def main(path: Path, command: list[str], inherited: Handover | None) -> None:
     if command == ["fail"]:
         sys.exit(1)
+    if inherited is not None and "SIGNAL_AT" in os.environ:
+        signal_at("start")
+        run_until_stopped(await_stop)
+        return
     server = ForkServer.start(lambda: None)
     logs.set_up("supervisor", file=path.with_name("supervisor.log"))
     greeter = (sys.executable, "-m", "tests.ringstead.processes.greeter")
     spec = ServiceSpec("first", "first", greeter, path.with_name("first.err"), listens_at=path)
     supervisor = Supervisor([spec], {"first": server}, inherited)
     supervisor.keeps = "first" if command else ""
-    trio.run(supervise, supervisor, path)
-    server.close()
-    if command:
-        in_place.execute(in_place.Program(command, os.environ, "."), supervisor.handover)
+    with in_place.handing_over(supervisor):
+        run_until_stopped(partial(supervise, supervisor, path))
+        server.close()
+        if command:
+            signal_at("end")
+            in_place.execute(in_place.Program(command, os.environ, "."), supervisor.handover)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import select
 import subprocess
 import sys
@@ -44,9 +45,19 @@ def test_a_program_that_fails_leaves_no_service_behind(command, broken):
         assert select.select([service], [], [], 30)[0]
 
 
-def test_a_supervisor_that_gives_up_stops_the_service_in_order(command):
+@pytest.mark.parametrize("moment", ["end", "start"])
+def test_a_stop_between_the_programs_is_neither_fatal_nor_lost(command, moment):
+    environment = {**os.environ, "SIGNAL_AT": moment}
+    done = subprocess.run([*command, *command], cwd=ROOT, env=environment, capture_output=True, text=True, check=True)
+    assert done.stdout.endswith("asked to stop\n")
+    assert Path(command[-1]).with_name("first.err").read_text() == "stopped in order\n"
+
+
+@pytest.mark.parametrize("can_execute", [True, False])
+def test_a_supervisor_that_gives_up_stops_the_service_in_order(command, can_execute):
     """After a kill, the host's servers would fail over."""
-    done = subprocess.run([*command, *command, "fail"], cwd=ROOT, capture_output=True, check=False)
+    successor = [*command, "fail"] if can_execute else ["/no/such/python"]
+    done = subprocess.run([*command, *successor], cwd=ROOT, capture_output=True, check=False)
     assert done.returncode == 1
     assert Path(command[-1]).with_name("first.err").read_text() == "stopped in order\n"
 
