@@ -71,25 +71,37 @@ async def note_backup(store: ObjectStore, master_ids: Collection[str], *, is_sch
 async def key_backup_findings(
     store: ObjectStore, settings: ProxyConfig, of_disks: Collection[str], *, is_scheduled: bool
 ) -> list[Finding]:
-    """Return the warning, if data is encrypted and a master key is in no backup. Nothing while the store can't tell.
+    """Return the warning, if data is encrypted and a master key is in no backup. It also says if it can't tell.
 
     `of_disks` has the ids of the master keys that disks need.
     """
     if not has_format_5(store.cluster):
         return []
-    with trio.move_on_after(READ_S_MAX), suppress(StoreError):
-        stored = await store.keys.stored(certain=True)
-        users = [name for name, is_used in (("disks", of_disks), ("objects", stored.keyring.keys)) if is_used]
-        if not users:
-            return []
-        needed = {*of_disks, master_id(MasterKeyFile(settings).load()[-1])}
-        if stored.keyring.keys:
-            needed.add(master_id(stored.master_key))
-        noted = _unpack((await store.records.read(RECORD)).data)
-        saved = {*noted["scheduled"], *noted["by_hand"]}
-        if not needed <= saved:
-            return [_finding(" and ".join(users), has_earlier=bool(saved), is_scheduled=is_scheduled)]
-    return []
+    reason = "the store answers too slowly"
+    with trio.move_on_after(READ_S_MAX):
+        try:
+            return await _check(store, settings, of_disks, is_scheduled=is_scheduled)
+        except StoreError as error:
+            reason = str(error)
+    text = f"the backup of the master keys could not be checked ({reason})"
+    return [Finding(Level.WELL, text, "run `ringstead status` again later", KEYS_BACKUP)]
+
+
+async def _check(
+    store: ObjectStore, settings: ProxyConfig, of_disks: Collection[str], *, is_scheduled: bool
+) -> list[Finding]:
+    stored = await store.keys.stored(certain=True)
+    users = [name for name, is_used in (("disks", of_disks), ("objects", stored.keyring.keys)) if is_used]
+    if not users:
+        return []
+    needed = {*of_disks, master_id(MasterKeyFile(settings).load()[-1])}
+    if stored.keyring.keys:
+        needed.add(master_id(stored.master_key))
+    noted = _unpack((await store.records.read(RECORD)).data)
+    saved = {*noted["scheduled"], *noted["by_hand"]}
+    if needed <= saved:
+        return []
+    return [_finding(" and ".join(users), has_earlier=bool(saved), is_scheduled=is_scheduled)]
 
 
 def _finding(users: str, *, has_earlier: bool, is_scheduled: bool) -> Finding:

@@ -221,13 +221,16 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
 
 
 async def _key_findings(store: ObjectStore, settings: ProxyConfig, health: Health) -> list[Finding]:
-    """Return the warning about keys without a backup. A copy has none, nor has a store that can't be read."""
+    """Return the warning about keys without a backup. A copy has none, nor has a store that is shown as down."""
+    from proxy.monitoring.health.verdict import Level
     from ringstead.control_data.key_backups import key_backup_findings
 
-    if (backups := health.store.backups) is None:
+    backups = health.store.backups
+    is_down = backups is None and health.store.verdict.level is Level.FAILING
+    if is_down or store.cluster.is_copy:
         return []
     of_disks = health.ring.master_ids if health.ring else ()
-    is_scheduled = backups.schedule is not None and "paused" not in backups.problems
+    is_scheduled = backups is not None and backups.schedule is not None and "paused" not in backups.problems
     return await key_backup_findings(store, settings, of_disks, is_scheduled=is_scheduled)
 
 

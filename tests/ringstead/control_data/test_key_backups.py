@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import trio
 
 from proxy.store.store import ObjectStore
 from ringstead.control_data.key_backups import key_backup_findings, note_backup
@@ -63,3 +64,20 @@ async def test_a_disks_key_counts_and_a_pruned_backup_does_not(tmp_path: Path) -
         assert await texts(store, own, "of another node") == [
             "the newest master key of the encrypted disks has no backup"
         ]
+
+
+async def test_keys_that_cannot_be_read_are_reported_as_unchecked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = ProxyConfig(cluster_key_file=tmp_path / "cluster.key")
+    make_cluster_key(settings.cluster_key_file)
+    (tmp_path / "master.keys").touch(0o600)
+    (tmp_path / "master.keys").write_text("no key")
+    async with small_cluster(1) as small:
+        (failed,) = await key_backup_findings(small.store, settings, ["of a disk"], is_scheduled=False)
+        monkeypatch.setattr("ringstead.control_data.key_backups.READ_S_MAX", 0.0)
+        monkeypatch.setattr(small.store.keys, "stored", lambda **_: trio.sleep_forever())
+        (slow,) = await key_backup_findings(small.store, settings, ["of a disk"], is_scheduled=False)
+    assert "could not be checked" in failed.text
+    assert "master.keys, line 1" in failed.text
+    assert "too slowly" in slow.text
