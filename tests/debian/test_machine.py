@@ -164,6 +164,39 @@ def use_the_ring(site: Site) -> None:
         await_write(site, "db")
 
 
+def seal_the_firmware(site: Site) -> None:
+    """A UEFI guest with a TPM on an encrypted disk starts twice. Its files are sealed or in memory, and its log is read."""
+    site.first("ringstead volume ring set --encrypt")
+    site.first("ringstead flavor create uefi --memory 128M --vcpus 1 --disk 64M")
+    site.machine("systemctl set-property --runtime machine.slice CPUWeight=30")  # the firmware never idles
+    hardware = "--firmware uefi --tpm --storage ring"
+    site.first(f"ringstead server create vault --flavor uefi --image debian {hardware} --zone z2 --wait")
+    folder = f"/var/lib/ringstead-compute/vms/{site.first.json('server show vault')['id']}"
+    site.first.until("ringstead server log vault | grep -a '[[:alpha:]]'")
+    assert_sealed(site, folder)
+    site.first("ringstead server stop vault --hard --wait")
+    site.first("ringstead server start vault --wait")
+    assert_sealed(site, folder)
+    site.first("ringstead server log vault | grep -a '[[:alpha:]]'")
+    assert_confined(site)
+    site.first("ringstead server delete vault --wait")
+    site.first("ringstead volume ring set --no-encrypt")
+    site.machine.until("! pgrep -x swtpm && ! ls -d /dev/shm/ringstead-vm-*")
+    site.machine("systemctl set-property --runtime machine.slice CPUWeight=100")
+
+
+def assert_sealed(site: Site, folder: str) -> None:
+    """The running guest with that folder has its keys and copies sealed, and its working files in memory."""
+    site.machine(f"ls -lR {folder} {folder}/volatile/")
+    for name in ("nvram.sealed", "tpm/state", "tpm/key"):
+        assert site.machine(f"head -c 7 {folder}/{name}") == "RSSEAL1"
+    for name, access in (("nvram", "660 libvirt-qemu"), ("console.log", "600 ringstead")):
+        assert site.machine(f"realpath {folder}/{name}").startswith("/dev/shm/ringstead-vm-")
+        assert site.machine(f"stat -L -c '%a %G' {folder}/{name}").strip() == access
+    site.machine(f"for pid in $({QEMUS}); do ls -l /proc/$pid/fd; done | grep '/dev/shm/ringstead-vm-.*/nvram$'")
+    site.machine("grep ringstead-tpm@ /proc/$(pgrep -x swtpm)/cgroup; pgrep -ax swtpm | grep -e --key")
+
+
 def reinstall(site: Site) -> None:
     """The package replaces the disk service. The supervisor and the guest on the ring keep their processes."""
     kept, service = f"{MAIN_PID}; {QEMUS}", "pgrep --oldest -u ringstead -f 'serve ring-disks'"
@@ -263,6 +296,7 @@ def install_afresh(site: Site) -> None:
 STEPS = (
     upgrade,
     use_the_ring,
+    seal_the_firmware,
     reinstall,
     migrate_a_local_disk,
     snapshot_and_back_up,
