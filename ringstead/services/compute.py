@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 
+import structlog
 import trio
 
 from ringstead.drives.kernel import Kernel
@@ -20,14 +21,16 @@ from ringstead.processes.life import Stop
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import ComputeConfig, ProxyConfig
 from ringstead.settings.config_file import load
-from ringstead.settings.master_key_file import master_key_path, masters_by_id
+from ringstead.settings.master_key_file import derived_masters_by_id, master_key_path, masters_by_id
 from ringstead.settings.wire_tls import client_context, server_context
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.calls.checks import KeyDrive
-from scheduler.libvirt.master_keys import LoadMasterKeys, MasterKeys
+from scheduler.libvirt.master_keys import LoadMasterKeys, MasterKeys, PartialKeys
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
 from scheduler.libvirt.wire import Access
+
+log = structlog.get_logger("ringstead.compute")
 
 
 def agent_settings(config: ComputeConfig) -> AgentSettings:
@@ -56,12 +59,29 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
 
 
 def master_key_loader(config: ComputeConfig) -> LoadMasterKeys:
-    """Return what reads this host's master keys, anew at each call. Raises ConfigError for bad settings of the proxy."""
+    """Return what reads this host's master keys, anew at each call. Raises ConfigError for bad settings of the proxy.
+
+    While the master key file is unusable, the host still has the keys that derive from the cluster key.
+    """
     custom_file = _custom_master_key_file(config)
+    logged = ""
+
+    def load_usable_keys() -> MasterKeys:
+        nonlocal logged
+        try:
+            keys = masters_by_id(config.cluster_key_file, custom_file)
+        except ConfigError as error:
+            derived = derived_masters_by_id(config.cluster_key_file)
+            if str(error) != logged:
+                logged = str(error)
+                log.error("the master key file is unusable", reason=logged)
+            return PartialKeys(derived, str(error))
+        logged = ""
+        return keys
 
     def load_master_keys() -> MasterKeys:
         try:
-            return masters_by_id(config.cluster_key_file, custom_file)
+            return load_usable_keys()
         except ConfigError as error:
             raise Refused(str(error)) from error
 

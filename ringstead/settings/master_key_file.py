@@ -36,6 +36,15 @@ def master_key_path(cluster_key_file: Path, master_key_file: Path | None) -> Pat
 def masters_by_id(cluster_key_file: Path, master_key_file: Path | None = None) -> dict[str, bytes]:
     """Read all master keys of this machine, in the order of `derive_rows`. Raises ConfigError."""
     rows = derive_rows(load_key_generations(cluster_key_file), load_file_keys(cluster_key_file, master_key_file))
+    return _by_id(rows)
+
+
+def derived_masters_by_id(cluster_key_file: Path) -> dict[str, bytes]:
+    """Read the master keys that need no master key file. Raises ConfigError."""
+    return _by_id(derive_rows(load_key_generations(cluster_key_file), ()))
+
+
+def _by_id(rows: Sequence[Sequence[bytes]]) -> dict[str, bytes]:
     return {master_id(key): key for row in rows for key in row}
 
 

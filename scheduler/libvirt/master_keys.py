@@ -20,14 +20,24 @@ from scheduler.drivers.hypervisor import Refused
 MasterKeys: TypeAlias = Mapping[str, bytes]
 """A host's master keys, by the ids that `ringstead key master list` shows."""
 LoadMasterKeys: TypeAlias = Callable[[], MasterKeys]
-"""Reads them from the host's files. It blocks, and raises Refused."""
+"""Reads them from the host's files. It blocks, and raises Refused if it can read none."""
+
+
+class PartialKeys(dict[str, bytes]):
+    """The master keys that a host has while its master key file is unusable."""
+
+    def __init__(self, keys: MasterKeys, problem: str) -> None:
+        super().__init__(keys)
+        self.problem = problem
+        """What is wrong with that file."""
 
 
 class KeyMissing(Refused):
     """This host lacks a master key."""
 
-    def __init__(self, master_id: str) -> None:
-        super().__init__(f"this host lacks master key {master_id}; copy the master key file to it from another node")
+    def __init__(self, master_id: str, problem: str = "") -> None:
+        remedy = problem or "copy the master key file to it from another node, for the node's user and with mode 600"
+        super().__init__(f"this host lacks master key {master_id}; {remedy}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +51,12 @@ class WrappedKey:
 def no_master_keys() -> MasterKeys:
     """Return the master keys of a host that was given none."""
     return {}
+
+
+def with_known(loaded: MasterKeys, known: MasterKeys) -> MasterKeys:
+    """Return the keys that were just read, and those that were read earlier. A problem of the file is kept."""
+    keys = {**known, **loaded}
+    return PartialKeys(keys, loaded.problem) if isinstance(loaded, PartialKeys) else keys
 
 
 def wrap(key: bytes, master_id: str, masters: MasterKeys) -> WrappedKey:
@@ -59,5 +75,5 @@ def unwrap(key: WrappedKey, masters: MasterKeys) -> bytes:
 def _wrapping_key(master_id: str, masters: MasterKeys) -> bytes:
     """Derive the key for this one use from a master key. Raises KeyMissing."""
     if master_id not in masters:
-        raise KeyMissing(master_id)
+        raise KeyMissing(master_id, masters.problem if isinstance(masters, PartialKeys) else "")
     return hmac.digest(masters[master_id], b"ringstead wrapping of hosts' keys", "sha256")

@@ -239,7 +239,7 @@ class VmReport:
     stall: Stall | None = field(default=None, compare=False)
     ending: Ending = Ending.UNKNOWN
     nvram_problem: str = ""
-    """Why the host cannot read all of `nvram`. The controller then keeps the last one."""
+    """Why the host cannot read all of `nvram`, or cannot keep the guest's changes of it."""
     plain_files: tuple[str, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
     """What the host's folder has of the guest unencrypted, in words: "UEFI variables", "TPM state", "console log" and
     "saved memory". Always empty without `RingConfig.master_id`."""

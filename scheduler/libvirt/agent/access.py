@@ -37,11 +37,23 @@ def require_group(folder: Path, group: int | None) -> None:
         raise Refused(f"{folder} must be for QEMU's group alone: run `chgrp {group} {folder} && chmod 2770 {folder}`")
 
 
-def keep_readable(log: Path) -> None:
+def variables_group(shared: int | None, qemu_ids: tuple[int, int] | None, agent_uid: int) -> int | None:
+    """Return the group that needs UEFI variables in memory; None if their owner alone does. Pure.
+
+    Without a `shared` group, libvirt gives the file to QEMU's user. An agent of another user, unless it is root, then reads
+    it as a member of QEMU's group.
+    """
+    if shared is not None or qemu_ids is None:
+        return shared
+    qemu_uid, qemu_gid = qemu_ids
+    return None if agent_uid in (0, qemu_uid) else qemu_gid
+
+
+def keep_readable(log: Path, mode: int) -> None:
     """Create a log before libvirt does, or in the place of one that it has made for root alone. Blocks."""
     if not os.access(log, os.R_OK | os.W_OK):
         log.unlink(missing_ok=True)
-    log.touch(0o640)
+    log.touch(mode)
 
 
 def first_variables(connection: Any, probe_xml: str) -> bytes:

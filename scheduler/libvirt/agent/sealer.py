@@ -20,7 +20,15 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.files import Unreadable, write_file
-from scheduler.libvirt.master_keys import LoadMasterKeys, MasterKeys, WrappedKey, no_master_keys, unwrap, wrap
+from scheduler.libvirt.master_keys import (
+    LoadMasterKeys,
+    MasterKeys,
+    WrappedKey,
+    no_master_keys,
+    unwrap,
+    with_known,
+    wrap,
+)
 
 _MAGIC: Final = b"RSSEAL1\n"
 _HEADER: Final = struct.Struct("8s64p40s12s")
@@ -30,6 +38,19 @@ _HEADER: Final = struct.Struct("8s64p40s12s")
 def is_sealed(stored: bytes) -> bool:
     """Whether a value was sealed. Neither a packed `Nvram` nor UEFI variables begin like that."""
     return stored.startswith(_MAGIC)
+
+
+def _with_mended_id(key: WrappedKey, masters: MasterKeys) -> WrappedKey:
+    """Return the key with the id of a master key that unwraps it; unchanged if none does.
+
+    That tells a damaged id from a missing master key, because AES key wrap checks its input.
+    """
+    for master_id in masters:
+        candidate = WrappedKey(master_id, key.wrapped)
+        with suppress(Refused):
+            unwrap(candidate, masters)
+            return candidate
+    return key
 
 
 class Keyring:
@@ -42,7 +63,7 @@ class Keyring:
     def with_key(self, master_id: str) -> MasterKeys:
         """Return the master keys, with this one if the host has it. Raises Refused."""
         if master_id not in self._known:
-            self._known = {**self._known, **self._load()}
+            self._known = with_known(self._load(), self._known)
         return self._known
 
 
@@ -90,8 +111,12 @@ class Sealer:
         _, master_id, wrapped, nonce = _HEADER.unpack_from(stored)
         key = WrappedKey(master_id.decode(errors="replace"), wrapped)
         masters = self.keyring.with_key(key.master_id)
+        header = stored[: _HEADER.size]
+        if key.master_id not in masters:
+            key = _with_mended_id(key, masters)
+            header = _HEADER.pack(_MAGIC, key.master_id.encode(), wrapped, nonce)
         try:
-            return AESGCM(unwrap(key, masters)).decrypt(nonce, stored[_HEADER.size :], stored[: _HEADER.size])
+            return AESGCM(unwrap(key, masters)).decrypt(nonce, stored[_HEADER.size :], header)
         except (InvalidTag, Refused):
             if key.master_id not in masters:
                 raise

@@ -11,6 +11,7 @@ Invariants:
 - A whole working file is never older than the copy, also after a power cut.
 - Each swtpm has a new working folder, so one that is slow to end cannot overwrite a later state.
 - A key is durable before its working folder exists, and goes after it. A missing key is an error, never a torn file.
+- Files under a master key that the host lacks are never overwritten, unless the working file has a whole state.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from scheduler.libvirt.agent import tpm_cipher
 from scheduler.libvirt.agent.files import Unreadable, sync, write_file
 from scheduler.libvirt.agent.sealer import Sealer, is_sealed
 from scheduler.libvirt.agent.tpm_launcher import INITIAL_NAME, STATE_NAME
+from scheduler.libvirt.master_keys import KeyMissing
 from scheduler.libvirt.nvram import TPM_BYTES_MAX, Nvram, is_whole_tpm
 
 _LOCK: Final = threading.RLock()
@@ -86,15 +88,17 @@ class TpmFiles:
             return self._read_newest()
 
     def _read_newest(self) -> bytes:
-        copied = self._read_copy()
         # A guest may have broken into its swtpm, and left a link or a pipe.
         if self.working.is_symlink() or not self.working.is_file():
-            return copied
+            return self._read_copy()
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
         with open(self.working, "rb", opener=lambda path, _: os.open(path, flags)) as file:
             found = self._decrypted(file.read(TPM_BYTES_MAX + 1) or b"")
-            if found == copied or not is_whole_tpm(found):
-                return copied
+            if not is_whole_tpm(found):
+                return self._read_copy()
+            with suppress(KeyMissing):  # the copy is not newer, so it is not needed
+                if found == self._read_copy():
+                    return found
             with suppress(OSError):  # the disk may be too full for the copy
                 os.fsync(file.fileno())
                 sync(self.working.parent)
@@ -125,15 +129,20 @@ class TpmFiles:
         write_file(self.copy, self.sealer.seal(Nvram(tpm=state).pack()), 0o600)
 
     def write(self, state: bytes) -> None:
-        """Replace the state, while the VM has no domain. Raises Refused, OSError."""
+        """Replace the state, while the VM has no domain. Raises Refused, OSError.
+
+        Files under a master key that the host lacks are moved aside, because that key may come back.
+        """
         assert is_whole_tpm(state)
         with _LOCK:
+            try:
+                present = self._read_despite_damage()
+            except KeyMissing:
+                self.sealer.seal(state)  # nothing moves if the new state can't be sealed either
+                self.folder.rename(self.folder.with_name(f"{self.folder.name}.unreadable-{secrets.token_hex(4)}"))
+                present = b""
             self.folder.mkdir(0o700, exist_ok=True)
             sync(self.folder.parent)
-            try:
-                present = self.read()
-            except (OSError, Unreadable):  # a restore is the remedy for that
-                present = self._read_copy()
             if present:  # a crash or a full disk below must not lose it
                 self._write_copy(present)
             with suppress(FileNotFoundError):
@@ -142,6 +151,12 @@ class TpmFiles:
             self.key_file.unlink(missing_ok=True)
             if state != present:
                 self._write_copy(state)
+
+    def _read_despite_damage(self) -> bytes:
+        try:
+            return self.read()
+        except (OSError, Unreadable):  # a restore is the remedy for that
+            return self._read_copy()
 
     def prepare(self) -> bool:
         """Make a new working folder with the state, and its `key`. False if there is no state. Raises Refused, OSError."""
@@ -169,7 +184,11 @@ class TpmFiles:
                     self.write(state)
                 else:
                     self._write_copy(state)
-            self.sealer.reseal(self.copy)
+            try:
+                self.sealer.reseal(self.copy)
+            except KeyMissing:
+                self.read()  # it replaces a damaged copy, if the working file is whole
+                self.sealer.reseal(self.copy)
             self.sealer.reseal(self.key_file)
 
     def remove(self) -> None:

@@ -25,11 +25,13 @@ import structlog
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.files import Unreadable, sync, write_file
 from scheduler.libvirt.agent.sealer import Sealer, is_sealed
-from scheduler.libvirt.agent.volatile import VolatileFolder
+from scheduler.libvirt.agent.volatile import MEMORY, VolatileFolder
 
 _READS_MAX: Final = 100
 _LOCK: Final = threading.RLock()
 """Reports read without the server's lock, and must not seal variables that are being replaced."""
+_UNSEALED: Final[dict[Path, str]] = {}
+"""By the path of a sealed copy: why the last read could not bring it up to date."""
 
 log = structlog.get_logger("scheduler.agent")
 
@@ -71,8 +73,25 @@ class VariableFiles:
                 try:
                     self._keep(found)
                 except (OSError, Refused) as error:  # the next read tries again
-                    log.warning("changed UEFI variables are only in memory", file=str(self.copy), reason=str(error))
+                    if self.copy not in _UNSEALED:
+                        log.warning("changed UEFI variables are only in memory", file=str(self.copy), reason=str(error))
+                    _UNSEALED[self.copy] = str(error)
+                else:
+                    _UNSEALED.pop(self.copy, None)
             return found
+
+    def problem(self, *, is_in_use: bool) -> str:
+        """Say why the guest's changes are not durable, as of the last `read`; empty if they are. Raises OSError.
+
+        `is_in_use` says that a domain has these variables open.
+        """
+        with _LOCK:
+            if self._is_in_memory():
+                reason = _UNSEALED.get(self.copy)
+                return f"changes are only in memory, because they can't be sealed: {reason}" if reason else ""
+            if is_in_use and self.path.is_symlink():
+                return f"changes are lost, because their file in {MEMORY} was deleted; stop and start the server"
+            return ""
 
     def _read_working(self) -> bytes | None:
         """Read until two reads agree. The firmware recovers from any instant, as after a power cut."""
@@ -129,7 +148,7 @@ class VariableFiles:
     def open(self, group: int | None) -> None:
         """Give a sealed VM's next domain its working file, if it has variables. Raises Refused, OSError.
 
-        `group` is QEMU's, if libvirt leaves owners alone. The volatile folder must exist.
+        `group` may use the file besides the agent; see `variables_group`. The volatile folder must exist.
         """
         with _LOCK:
             self.seal(is_idle=True)
@@ -139,8 +158,9 @@ class VariableFiles:
             if not (variables := self._read_copy()):
                 return
             working = self.volatile.link / self.path.name
-            write_file(working, variables, 0o660)
+            write_file(working, variables, 0o600)
             if group is not None:
                 with suppress(PermissionError):  # a QEMU that runs as root needs no group
                     os.chown(working, -1, group)
+                    working.chmod(0o660)
             self.path.symlink_to(working.relative_to(self.path.parent))

@@ -134,7 +134,7 @@ class VmFiles:
         self.volatile.create()
         for path in self._plain_logs():
             if os.access(path, os.R_OK):  # virtlogd rolls over to files of root's
-                write_file(self.volatile.link / path.name, path.read_bytes())
+                write_file(self.volatile.link / path.name, path.read_bytes(), 0o600)
             path.unlink()
         if not (link := self.folder / _LOG).is_symlink():
             link.symlink_to(Path(self.volatile.link.name, _LOG))

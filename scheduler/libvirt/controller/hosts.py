@@ -36,6 +36,7 @@ from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges,
 from scheduler.libvirt.controller.listers import COMPLETE, choose_listers, fitness
 from scheduler.libvirt.controller.missed import Missed, caught_up
 from scheduler.libvirt.model import Disk, Report, SrReport, Vm, VmReport
+from scheduler.libvirt.nvram import holds_tpm
 from scheduler.libvirt.probe import machine_answers
 from scheduler.libvirt.report_changes import DiskTable, Mirror, Reporter, with_known_disks
 from scheduler.libvirt.ring_report import with_last_disks, with_last_listed, without_disk
@@ -813,11 +814,18 @@ def _with_expected(report: Report, link: Link) -> Report:
     return replace(report, vms=(*report.vms, *more)) if more else report
 
 
+def _lacks_nvram(report: VmReport) -> bool:
+    """Whether the host could not read all of it. One that it only can't keep is still the newest."""
+    if not report.nvram_problem:
+        return False
+    return not report.nvram or (report.vm.hardware.has_tpm and not holds_tpm(report.nvram))
+
+
 def _with_last_known(report: Report, last: Report | None) -> Report:
     """A storage that is away keeps the disks that it had, and a VM whose NVRAM is unreadable keeps that."""
     nvram = {each.vm.uuid: each.nvram for each in (last.vms if last else ())}
     vms = (
-        replace(each, nvram=nvram.get(each.vm.uuid, each.nvram)) if each.nvram_problem else each for each in report.vms
+        replace(each, nvram=nvram.get(each.vm.uuid, each.nvram)) if _lacks_nvram(each) else each for each in report.vms
     )
     before = {sr.facts.uuid: sr for sr in (last.srs if last else ())}
 

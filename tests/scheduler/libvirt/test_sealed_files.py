@@ -13,12 +13,15 @@ from unittest import mock
 
 import pytest
 
+from scheduler.drivers.hypervisor import PowerState
+from scheduler.libvirt.agent.access import variables_group
 from scheduler.libvirt.agent.files import Unreadable
 from scheduler.libvirt.agent.sealer import Keyring, Sealer
 from scheduler.libvirt.agent.tpm_launcher import INITIAL_NAME, STATE_NAME
 from scheduler.libvirt.agent.vms import VmFiles, Vms
+from scheduler.libvirt.controller.hosts import _lacks_nvram
 from scheduler.libvirt.master_keys import KeyMissing
-from scheduler.libvirt.model import Vm, VmSnapshot
+from scheduler.libvirt.model import Vm, VmReport, VmSnapshot
 from scheduler.libvirt.nvram import Nvram
 from tests.support.file_crashes import Crash, crashing
 from tests.support.planted import files_with
@@ -27,6 +30,8 @@ from tests.support.tpm import endorsement_key, needs_swtpm, set_owner_password
 pytestmark = needs_swtpm
 
 MASTERS = {"first": bytes(range(32)), "second": bytes(range(32, 64))}
+FIRST_ID = range(8, 9 + len("first"))
+"""Where a sealed value has the id of that master key, with its length."""
 TEXT = b"a text that the guest has stored"
 VM = Vm("s1", "owner", "uuid", "s1", 1, 1 << 20, 1)
 
@@ -69,7 +74,7 @@ def sealed(files: VmFiles, nvram: Nvram) -> VmFiles:
 
 
 def test_any_damage_of_a_sealed_value_is_noticed(new_files):
-    """Each byte is changed in turn, and the value is cut at each length."""
+    """Each byte is changed in turn, and the value is cut at each length. A damaged master id is mended."""
     files = new_files()
     files.sealer.begin("first")
     stored = files.sealer.seal(TEXT)
@@ -77,7 +82,10 @@ def test_any_damage_of_a_sealed_value_is_noticed(new_files):
     assert files.sealer.unseal(stored, files.record) == TEXT
     for place in range(8, len(stored)):
         for wrong in (stored[:place], stored[:place] + bytes([stored[place] ^ 1]) + stored[place + 1 :]):
-            with pytest.raises((Unreadable, KeyMissing)):
+            if len(wrong) == len(stored) and place in FIRST_ID:
+                assert files.sealer.unseal(wrong, files.record) == TEXT
+                continue
+            with pytest.raises(Unreadable):
                 files.sealer.unseal(wrong, files.record)
 
 
@@ -116,6 +124,69 @@ def test_a_missing_key_never_gives_an_older_state(new_files, state):
         files.tpm.prepare()
     files.tpm.write(state)
     assert (files.tpm.prepare(), files.tpm.read()) == (True, state)
+
+
+def damage(path, *places: int) -> None:
+    content = bytearray(path.read_bytes())
+    for place in places:
+        content[place] ^= 1
+    path.write_bytes(content)
+
+
+def test_a_damaged_master_id_does_not_block_the_tpm(new_files, state):
+    """Nor does a copy whose wrapped key is damaged too, while the working file is whole."""
+    files = sealed(new_files(), Nvram(tpm=state))
+    damage(files.tpm.key_file, FIRST_ID[-1])
+    damage(files.tpm.copy, FIRST_ID[-1], 80)
+    start(files)
+    assert files.tpm.read() == state
+
+
+def test_only_a_restore_replaces_a_tpm_whose_master_key_is_missing(new_files, state):
+    """The old files are kept, and open once the key is back."""
+    files = sealed(new_files(), Nvram(tpm=state))
+    lacking = VmFiles(files.folder, Keyring(lambda: {"second": MASTERS["second"]}))
+    lacking.sealer.begin("second")
+    for use in (lacking.tpm.read, lacking.tpm.prepare, lambda: lacking.seal(is_idle=True)):
+        with pytest.raises(KeyMissing):
+            use()
+    other = state[:100] + TEXT + state[100 + len(TEXT) :]
+    lacking.tpm.write(other)
+    assert lacking.tpm.read() == other
+    (aside,) = files.folder.glob("tpm.unreadable-*")
+    assert replace(files.tpm, folder=aside).read() == state
+
+
+def test_changes_of_variables_that_would_be_lost_are_reported(new_files):
+    files = sealed(new_files(), Nvram(b"old"))
+    files.nvram.write_bytes(TEXT)
+    with mock.patch.object(os, "fsync", side_effect=OSError(errno.ENOSPC, "full")):
+        files.variables.read()
+    assert "only in memory" in files.variables.problem(is_in_use=True)
+    files.variables.read()
+    assert files.variables.problem(is_in_use=True) == ""
+    files.volatile.remove()
+    assert "was deleted" in files.variables.problem(is_in_use=True)
+    assert files.variables.problem(is_in_use=False) == ""
+
+
+def test_the_controller_takes_variables_that_the_host_cannot_keep():
+    """Its copy is then the only durable one."""
+    report = VmReport(VM, PowerState.RUNNING, nvram=Nvram(TEXT).pack(), nvram_problem="only in memory")
+    assert not _lacks_nvram(report)
+    assert _lacks_nvram(replace(report, nvram=b""))
+
+
+def test_files_in_memory_are_only_for_the_agent_and_qemu(new_files):
+    files = new_files()
+    files.console_log.write_bytes(TEXT)
+    sealed(files, Nvram(TEXT))
+    assert {path.stat().st_mode & 0o777 for path in (files.nvram, files.console_log)} == {0o600}
+    files.write_nvram(Nvram(TEXT).pack())
+    files.variables.open(os.getegid())
+    assert files.nvram.stat().st_mode & 0o777 == 0o660
+    groups = [variables_group(None, (64, 65), agent_uid) for agent_uid in (0, 64, 1000)]
+    assert groups == [None, None, 65]
 
 
 def test_variables_outlast_a_reboot_once_they_were_read(new_files):

@@ -23,6 +23,7 @@ from scheduler.libvirt.agent.ring import ring_of, service_address
 from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges, ReportChanges, SetEnabled
 from scheduler.libvirt.model import Guest, Report, SrReport, Vm, VmReport
 from scheduler.libvirt.nvram import holds_tpm, lost_tpm
+from scheduler.records.types import Firmware
 
 _POWER: Final = {
     libvirt.VIR_DOMAIN_PAUSED: PowerState.PAUSED,
@@ -158,6 +159,7 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
     try:
         nvram = host.vms.read_nvram(vm.server_id)
         problem = str(lost_tpm(vm.name)) if vm.hardware.has_tpm and not holds_tpm(nvram) else ""
+        problem = problem or _variables_problem(host, vm, has_domain=vm.uuid in domains)
     except OSError as error:  # one VM must not silence its host
         nvram = b""
         problem = f"host {host.name} cannot read the UEFI variables or TPM of server {vm.name}: {error.strerror}"
@@ -165,6 +167,14 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
         nvram = b""
         problem = f"host {host.name} cannot read the UEFI variables or TPM of server {vm.name}: {error}"
     return VmReport(vm, power, overhead_bytes, nvram, guest, nvram_problem=problem, plain_files=_plain_files(host, vm))
+
+
+def _variables_problem(host: Host, vm: Vm, *, has_domain: bool) -> str:
+    if vm.firmware is Firmware.BIOS:
+        return ""
+    is_in_use = has_domain and not vm.rescue
+    problem = host.vms.files(vm.server_id).variables.problem(is_in_use=is_in_use)
+    return problem and f"host {host.name} cannot keep the UEFI variables of server {vm.name}: {problem}"
 
 
 def _plain_files(host: Host, vm: Vm) -> tuple[str, ...]:

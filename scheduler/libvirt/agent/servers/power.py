@@ -7,6 +7,7 @@ Invariant: saved memory is resumed at most once. Its disks have moved on after t
 
 from __future__ import annotations
 
+import os
 import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
@@ -31,7 +32,7 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.libvirt.agent import tpm, xen, xen_xml
-from scheduler.libvirt.agent.access import first_variables, keep_readable
+from scheduler.libvirt.agent.access import first_variables, keep_readable, variables_group
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain, is_stalled
 from scheduler.libvirt.agent.cpu import CpuChoice, choose, model_features, setting_problem
@@ -220,7 +221,8 @@ async def prepare_files(host: Host, vm: Vm, *, is_boot: bool = False) -> None:
     is_sealed, files = await sealing.seal(host, vm), host.vms.files(vm.server_id)
     if not (is_sealed or is_boot):
         return
-    await trio.to_thread.run_sync(keep_readable, files.console_log)
+    log_mode = 0o600 if is_sealed else 0o640  # any user may enter the folder in memory
+    await trio.to_thread.run_sync(keep_readable, files.console_log, log_mode)
     if vm.firmware is Firmware.BIOS:
         return
     variables = files.rescue_variables if vm.rescue else files.variables
@@ -232,7 +234,8 @@ async def prepare_files(host: Host, vm: Vm, *, is_boot: bool = False) -> None:
         first = await host.libvirt.call(first_variables, host.libvirt.connection, probe)
         await trio.to_thread.run_sync(variables.write, first)
     if is_sealed:
-        await trio.to_thread.run_sync(variables.open, host.group)
+        group = variables_group(host.group, (await host.machine()).qemu_ids, os.geteuid())
+        await trio.to_thread.run_sync(variables.open, group)
 
 
 async def _start(host: Host, vm: Vm, common: Cpu | None) -> None:
