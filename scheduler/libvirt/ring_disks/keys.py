@@ -6,7 +6,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from scheduler.libvirt.master_keys import MasterKeys, WrappedKey, unwrap, wrap
+from scheduler.libvirt.master_keys import MasterKeys, WrappedKey, unwrap, with_known, wrap
 from scheduler.libvirt.ring_disks.cipher import KEY_BYTES, SectorCipher
 from scheduler.libvirt.ring_disks.layout import LayerKey, Layout
 
@@ -24,7 +24,7 @@ class DiskKeys:
     async def _having(self, master_id: str) -> MasterKeys:
         """Return the master keys. They are read again if that one is missing, so a new one needs no restart."""
         if master_id not in self._masters:
-            self._masters = {**self._masters, **await self._load()}
+            self._masters = with_known(await self._load(), self._masters)
         return self._masters
 
     async def _unwrapped(self, key: WrappedKey) -> bytes:

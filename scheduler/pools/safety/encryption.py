@@ -41,7 +41,7 @@ def encryption_text(facts: DiskEncryption | None) -> str:
 def progress_text(facts: DiskEncryption) -> str:
     """Say how far a conversion is. A disk has a layer for each snapshot, and one of its own."""
     if not facts.layers_left:
-        return "a copy is still behind"
+        return "a copy is still behind, or away"
     done = "waiting" if facts.progress is None else f"{int(facts.progress * 100)}% done"
     return done if facts.layers_left == 1 else f"{facts.layers_left} layers left, the next {done}"
 
