@@ -44,7 +44,8 @@ def test_a_node_waits_for_its_passphrase_and_no_drive_has_its_key(tmp_path: Path
         machine.put("dist/ringstead_new.deb", (built / "new.deb").read_bytes())
         machine(manual(PACKAGES_PAGE, "./dist/"))
         follow(machine, "Set up")
-        machine(f"{manual(HOSTS_PAGE, 'node init')} --workers 1 --part-power 8")
+        machine("mkdir /srv/disk1")
+        machine(f"{manual(HOSTS_PAGE, 'node init')} --allow-folders --workers 1 --part-power 8")
         assert machine(f"{PYTHON} -Ic {shlex.quote(SHOW_DRIVES)}") == "['vdb'] []\n"
         key = machine(f"cat {KEY_FILE}", quiet=True).strip().encode()
 
