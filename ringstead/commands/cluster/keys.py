@@ -192,7 +192,7 @@ async def _set_default(store: ObjectStore, state: str | None) -> bool:
 
 @key.group()
 def master() -> None:
-    """The master key, which encrypts all other keys: those of objects, and those of disks on the hosts."""
+    """The master key, which encrypts the keys of objects and disks."""
 
 
 @master.command(name="add")

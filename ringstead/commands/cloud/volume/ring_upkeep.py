@@ -71,7 +71,7 @@ def set_(
     failover_after: int | None,
     encrypts: bool | None,
 ) -> None:
-    """Set the pace of repairs, scrubs and replacements, and whether new disks are encrypted."""
+    """Set the pace of upkeep, and whether new disks are encrypted."""
     rate = parse_rate_limit(repair_rate, unlimited="unlimited")
     request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after, encrypts)
     if request == SetRingUpkeep():
