@@ -178,8 +178,8 @@ async def test_a_stalled_creation_leaves_the_disk_that_another_host_has_made(sit
         await overtake()
         await delete(*given)
 
-    async def create_and_stall(disk: Any) -> None:
-        await create(disk)
+    async def create_and_stall(disk: Any, **options: Any) -> None:
+        await create(disk, **options)
         await overtake()
 
     async def extents() -> AsyncIterator[tuple[int, bytes]]:
