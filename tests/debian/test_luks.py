@@ -45,7 +45,8 @@ def test_a_node_waits_for_its_passphrase_and_no_drive_has_its_key(tmp_path: Path
         machine(manual(PACKAGES_PAGE, "./dist/"))
         follow(machine, "Set up")
         machine("mkdir /srv/disk1")
-        machine(f"{manual(HOSTS_PAGE, 'node init')} --allow-folders --workers 1 --part-power 8")
+        init = manual(HOSTS_PAGE, "node init").replace("192.0.2.11", "192.0.2.14")
+        machine(f"{init} --allow-folders --workers 1 --part-power 8")
         assert machine(f"{PYTHON} -Ic {shlex.quote(SHOW_DRIVES)}") == "['vdb'] []\n"
         key = machine(f"cat {KEY_FILE}", quiet=True).strip().encode()
 
