@@ -5,7 +5,9 @@ Problem: QEMU under an old libvirt pauses its guest when the connection breaks, 
 Idea: a client of a set that is moving stops between two requests, and waits. Then its socket goes to the process that has
 the set by then, which may be this one.
 
-Invariant: only one process reads a client's socket at a time. It passes that on only when it has answered all that it read.
+Invariants:
+- Only one process reads a client's socket at a time. It passes that on only when it has answered all that it read.
+- A tool whose writes may have been lost is disconnected instead.
 """
 
 from __future__ import annotations
@@ -89,7 +91,8 @@ class Clients:
                     await node.borrower_of(group)
                     self._stopped.remove(client)
                     if group in node.lent:
-                        await self._pass_on(pipe.socket, client.state())
+                        if client.export is not None and not client.export.needs_its_volume:
+                            await self._pass_on(pipe.socket, client.state())
                         return
         except Exception:  # one client must not end the others
             log.exception("an NBD connection has failed")

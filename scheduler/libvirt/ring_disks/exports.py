@@ -61,6 +61,8 @@ class Export:
         self.size_bytes = 0
         self._opened: OpenSet | None = None
         self._volume: Volume | None = None
+        self._last_volume: Volume | None = None
+        """Unlike `_volume`, it is kept while the client waits for a handover."""
         self._layout: Layout | None = None
         self._may_write = False
         self.has_written = False
@@ -74,6 +76,17 @@ class Export:
     def uses_writer(self) -> bool:
         """Whether it is one of the users of this process's writer."""
         return self._opened is not None
+
+    @property
+    def needs_its_volume(self) -> bool:
+        """Whether it is a tool that has written through a volume which was not released. Another may lack those writes."""
+        is_writing_tool = self.has_written and not self.opening.server_id
+        return is_writing_tool and self._last_volume is not None and not self._last_volume.is_released
+
+    def _require_no_lost_writes(self) -> None:
+        """Raise Refused if a writing tool's volume has ended without a release."""
+        if self.needs_its_volume and self._last_volume is not None and self._last_volume.is_over:
+            raise Refused("another host has taken the disk")
 
     def close(self) -> None:
         """Stop using the disk's writer, so that it can end once it is idle."""
@@ -166,10 +179,7 @@ class Export:
         For a read of a disk that another host or process has, return that instead.
         """
         node = self._node
-        is_writing_tool = self.has_written and not self.opening.server_id
-        has_lost_volume = self._volume is not None and not self._volume.is_released
-        if is_writing_tool and has_lost_volume:
-            raise Refused("another host has taken the disk")
+        self._require_no_lost_writes()
         self.close()
         opened = node.opened.get(self.opening.group)
         if opened is None or opened.volume is None or opened.volume.is_over:
@@ -191,7 +201,8 @@ class Export:
         opened.user_count += 1
         volume = await node.claim(opened)
         await opened.writer.confirm()
-        self._volume = volume
+        self._require_no_lost_writes()
+        self._volume = self._last_volume = volume
         return None
 
     async def read(self, offset: int, length: int) -> Buffer:

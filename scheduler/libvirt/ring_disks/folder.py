@@ -382,7 +382,10 @@ class StoreFolder:
 
     def _names(self) -> list[str]:
         """Return the names of the copies' folders, which are the ids of their sets."""
-        names = os.listdir(self._path) if self._path.exists() else []
+        try:
+            names = os.listdir(self._path)
+        except FileNotFoundError:
+            return []
         return [name for name in names if _GROUP.fullmatch(name)]
 
     def check(self) -> None:

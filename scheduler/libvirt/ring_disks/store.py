@@ -224,6 +224,11 @@ class LocalStore:
 
     # ------------------------------------------------------------------------------------------------ other processes
 
+    @property
+    def is_locked(self) -> bool:
+        """Whether a thread is loading or removing copies. On a hung drive, that does not end."""
+        return self._lock.locked()
+
     def sync(self, group: str) -> None:
         """Sync a copy's files while its writer goes on, so that `clean` has little left to do. Raises nothing."""
         self._work_on(self._copies.get(group), _sync)
@@ -257,8 +262,9 @@ class LocalStore:
         with self._lock:
             try:
                 self._folder.check()
-                self._unreadable.pop(group, None)
-                if group not in self._copies and group in self._folder.groups():
+                if group not in self._folder.groups():
+                    self._unreadable.pop(group, None)
+                elif group not in self._copies:  # it stays listed meanwhile, so a slow one never looks missing
                     self._try_to_open(group)
             except OSError as error:
                 self._set_problem(str(error.strerror or error))

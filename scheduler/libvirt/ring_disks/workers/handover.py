@@ -84,6 +84,8 @@ async def _flush(opened: OpenSet) -> None:
 
 async def sync_copies(node: Node, group: str) -> None:
     """Sync most of what a handover must sync, while the guest goes on. Raises TryAgain."""
+    if any(store.is_locked for store in node.stores.values()):  # each attempt would hold the guest, and leave a thread
+        raise TryAgain("a drive is busy or hangs")
     with _within(_SYNC_S_MAX):
         for store in list(node.stores.values()):
             await node.machine.blocking(partial(store.sync, group))
@@ -120,7 +122,10 @@ async def pause_writer(node: Node, call: PauseWriter) -> None:
 
 @asynccontextmanager
 async def other_writer_paused(node: Node, group: str) -> AsyncIterator[None]:
-    """Keep the set's writer from its copies within the block, if another host runs it. Raises TryAgain."""
+    """Keep the set's writer from its copies within the block, if another host runs it. Raises TryAgain.
+
+    Enter it before `moving`: the writer flushes first, and may need a new connection to this host for that.
+    """
     found = node.catalog.groups.get(group)
     if found is None or found.writer in ("", node.host):
         yield
@@ -191,9 +196,22 @@ async def _end_writer(serving: Serving, group: str) -> None:
 
 
 async def take(node: Node, group: str) -> None:
-    """Make a set this process's own, and load its copies. No other process may have them."""
+    """Make a set this process's own, and load its copies. No other process may have them.
+
+    It waits for HOLD_S_MAX at most. A drive that takes longer finishes in the background.
+    """
     node.lent.discard(group)
-    if group in node.lent_copies:
-        node.lent_copies.remove(group)
-        for store in list(node.stores.values()):
-            await node.machine.blocking(partial(store.load, group))
+    if group not in node.lent_copies:
+        return
+    node.lent_copies.remove(group)
+    loaded = trio.Event()
+
+    async def load() -> None:
+        async with trio.open_nursery() as nursery:
+            for store in node.stores.values():
+                nursery.start_soon(node.machine.blocking, partial(store.load, group))
+        loaded.set()
+
+    node.nursery.start_soon(load)
+    with trio.move_on_after(HOLD_S_MAX):
+        await loaded.wait()

@@ -213,17 +213,17 @@ class Loan:
         found = node.catalog.groups.get(self.group)
         if found is None or not found.writer:  # it is moving itself, and would elect without this copy
             raise TryAgain("it has no writer")
-        with handover.moving(self._serving, self.group):
-            try:
-                async with handover.other_writer_paused(node, self.group):
+        async with handover.other_writer_paused(node, self.group):
+            with handover.moving(self._serving, self.group):
+                try:
                     await handover.give_up(self._serving, self.group)
                     self._outcome = Outcome.DIED
                     listing = await self._call(calls.Adopt(view_of(node, self.group)))
                     node.borrowers[self.group] = self
                     self.peer.note(listing)
-            finally:
-                if not self.has_set:  # the clients must go on here
-                    node.lent.discard(self.group)
+                finally:
+                    if not self.has_set:  # the clients must go on here
+                        node.lent.discard(self.group)
 
     def _on_listing(self) -> None:
         """List the worker's copies in the service's stores."""
@@ -296,8 +296,8 @@ class Loan:
         """Try once to take the set back in order. Raises TryAgain if it stays, and HypervisorError."""
         node = self._node
         await self._call(calls.SyncCopies())
-        with handover.moving(self._serving, self.group):
-            async with handover.other_writer_paused(node, self.group):
+        async with handover.other_writer_paused(node, self.group):
+            with handover.moving(self._serving, self.group):
                 self.peer.note(await self._call(calls.GiveBack()))
                 self._outcome = Outcome.RETURNED
                 del node.borrowers[self.group]

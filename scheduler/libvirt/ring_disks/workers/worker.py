@@ -53,7 +53,7 @@ class _OneSetFolder(StoreFolder):
     def groups(self) -> list[str]:
         """Return the set's id if it has a copy here."""
         self._recognize_drive()
-        return [self._group] if (self._path / self._group).exists() else []
+        return [name for name in self._names() if name == self._group]
 
     def _note_drive(self, drive: Drive, *, is_other: bool) -> None:
         """Refuse to work on another drive until the service has taken the vote from its copies."""
