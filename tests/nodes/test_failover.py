@@ -241,22 +241,52 @@ def has_right_time(guest: Session) -> bool:
     return before_s - LAG_S_MIN - 1 <= int(guest("date +%s")) <= time.time() + 1
 
 
+@contextmanager
+def eager_workers(site: CloudSite) -> Iterator[None]:
+    """From each node's next start on, even an emulated guest is busy enough for a worker."""
+    originals = [(node, node.host.run("cat", SETTINGS).stdout) for node in site.nodes]
+    try:
+        for node, text in originals:
+            heading = "" if "[compute]\n" in text else "\n[compute]\n"
+            changed = (text + heading).replace("[compute]\n", "[compute]\nring_busy_requests = 1\n")
+            node.host.run("sh", "-c", f"cat >{SETTINGS}", input=changed)
+        yield
+    finally:
+        for node, text in originals:
+            node.host.run("sh", "-c", f"cat >{SETTINGS}", input=text)
+
+
+def await_worker(node: CloudNode) -> None:
+    """Wait until a child of the node's disk service has a copy's data open."""
+    script = f"for pid in $(pgrep -P {disk_service(node)['pid']}); do readlink /proc/$pid/fd/*; done"
+    until(lambda: ".data\n" in node.host.run("sh", "-c", script, check=False).stdout, "the disk has a worker", poll_s=1)
+
+
 @full_size_only
 def test_a_guest_writes_on_through_restarts_and_a_crash(site: CloudSite) -> None:
-    """No write waits five seconds or fails, and the guest's clock is right afterwards."""
+    """No write waits five seconds or fails, whether the disk has workers or not. The guest's clock is right afterwards."""
     holder = next(node for node in site.nodes if node.guests())
+
+    def restart(node: CloudNode, condition: str) -> None:
+        old = disk_service(node)
+        with writes.timed(f"restart of {'the holder' if node is holder else node.name}, {condition}"):
+            assert "guests" not in node("node restart")
+            await_repair(site)
+        new = disk_service(node)
+        assert (new["pid"] != old["pid"], new["state"], new["deaths"]) == (True, "ready", 0)
+
     with site.session() as guest, ThreadPoolExecutor(1) as pool:
         before = guest(BOOT_ID)
         writes = SyncedWrites(guest)
         writing = pool.submit(writes.run)
         try:
+            with eager_workers(site):
+                for node in site.nodes:
+                    restart(node, "without a worker")
             for node in site.nodes:
-                old = disk_service(node)
-                with writes.timed(f"restart of {'the holder' if node is holder else node.name}"):
-                    assert "guests" not in node("node restart")
-                    await_repair(site)
-                new = disk_service(node)
-                assert (new["pid"] != old["pid"], new["state"], new["deaths"]) == (True, "ready", 0)
+                with writes.timed(f"handover on {node.name}"):
+                    await_worker(node)
+                restart(node, "with a worker")
             with writes.timed("kill -9"):
                 supervisor(holder, "send", name=RING_DISKS, signal="SIGKILL")
                 await_repair(site)

@@ -16,8 +16,8 @@ from typing import Final
 from scheduler.libvirt.ring_disks.pipes import RECORD_BYTES
 from scheduler.libvirt.ring_disks.session import Session, parse
 
-_BUFFER_BYTES: Final = 132 << 10
-"""It holds 32 writes of 4 KiB with their heads. It grows for a larger request."""
+BATCH_BYTES: Final = 132 << 10
+"""That is 32 writes of 4 KiB with their heads. The buffer grows for a larger request."""
 
 
 def answer_requests(connection: socket.socket, session: Session) -> None:
@@ -25,14 +25,14 @@ def answer_requests(connection: socket.socket, session: Session) -> None:
     is_secure = isinstance(connection, ssl.SSLSocket)
     poll = select.poll()
     poll.register(connection, select.POLLIN)
-    view = memoryview(bytearray(_BUFFER_BYTES))
+    view = memoryview(bytearray(BATCH_BYTES))
     count = 0
     needed = 1
     while received := connection.recv_into(view[count:]):
         count += received
         if count < needed:
             continue
-        may_have_more = is_secure and received == RECORD_BYTES and count < _BUFFER_BYTES
+        may_have_more = is_secure and received == RECORD_BYTES and count < BATCH_BYTES
         if may_have_more and poll.poll(0):
             continue
         requests, used, needed = parse(view[:count])

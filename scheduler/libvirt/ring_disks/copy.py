@@ -314,7 +314,10 @@ class Copy:
         dirty = self._stamps.dirty
         values = self._stamps.values
         clean: set[int] = set()
+        size = self._geometry.region_bytes
         for kind, file, offset, length, tag, _ in requests:
+            if offset % size + length <= size and region_key(file, offset // size) in dirty:  # the usual case
+                continue
             changes_stamps = kind in (WRITE, ZERO) or (kind == LOSE and tag)
             if not changes_stamps:
                 continue
@@ -356,8 +359,7 @@ class Copy:
         if self._context.room.take(booked_bytes):
             write = self._write_booked
             count = self.layers.write_blocks(file, [(request[2], request[5]) for request in requests])
-            for _, _, offset, length, tag, _ in requests[:count]:
-                self._stamp(file, self._keys(file, offset, length), tag)
+            self._stamp_all(file, requests[:count])
             yield count
         for _, _, offset, _, tag, data in requests[count:]:
             write(file, offset, data, tag)
@@ -404,6 +406,22 @@ class Copy:
             self._recent.add(key)
         self._unsynced.add(file)
         self._write_count += 1
+
+    def _stamp_all(self, file: int, writes: Sequence[Request]) -> None:
+        """Do as `_stamp` for each of these writes, none of which is empty."""
+        values = self._stamps.values
+        size = self._geometry.region_bytes
+        first_key = region_key(file, 0)
+        for _, _, offset, length, tag, _ in writes:
+            key = first_key + offset // size
+            last_key = first_key + (offset + length - 1) // size
+            while key <= last_key:
+                values[key] = (values[key] + tag) & TAG_MASK
+                self._recent.add(key)
+                key += 1
+        if writes:
+            self._unsynced.add(file)
+        self._write_count += len(writes)
 
     def _is_guests_data(self, file: int) -> bool:
         """Tell whether a write to this file counts as the guest's. Those of maps, merges and elections don't."""

@@ -5,7 +5,7 @@ disks.
 
 Idea: a connection for a copy begins with one byte that says so. Then both kinds go on as the agents' do: TLS where the
 nodes have certificates, and proof of the cluster key. After that a copy's connection gets a thread, which blocks on the
-socket and on the disk in turn. So a request wakes one thread. A host reaches its own copies through a socket pair.
+socket and on the disk in turn. So a request wakes one thread. own_copy.py has the way to a host's own copies.
 
 The state of TLS cannot leave a process. So from data format 5 on, a connection names its set before the handshake, and goes
 to the process that has that set. The name proves nothing: that process asks for the key as the service would.
@@ -20,10 +20,11 @@ import socket
 import ssl
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar, cast
+from functools import partial
+from typing import Final, TypeAlias, TypeVar, cast
 
 import structlog
 import trio
@@ -32,12 +33,14 @@ from scheduler.drivers.hypervisor import Progress, Refused
 from scheduler.libvirt.ring_disks.answering import answer_requests
 from scheduler.libvirt.ring_disks.copy import Request
 from scheduler.libvirt.ring_disks.messages import READ, WRITE
+from scheduler.libvirt.ring_disks.own_copy import OwnCopyPipe, Shared, answer_own_requests
 from scheduler.libvirt.ring_disks.pipes import SocketPipe
 from scheduler.libvirt.ring_disks.session import Session
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.wire import BROKEN, CONNECT_S, Access, Agent, Call, Frames, split_address
 
 A = TypeVar("A")
+_Loop: TypeAlias = Callable[[socket.socket, Session], None]
 
 _FOR_A_COPY: Final = b"D"
 _FOR_A_SET: Final = b"S"
@@ -116,10 +119,10 @@ class Sockets:
         """Return a pipe to the copies at an address; see `Network.connect`. Raises OSError."""
         if not address:
             ours, theirs = socket.socketpair()
-            enlarge_buffers(ours)
             enlarge_buffers(theirs)
-            self._start_thread(theirs, group)
-            return SocketPipe(ours)
+            shared: Shared = deque()
+            self._start_thread(theirs, group, partial(answer_own_requests, shared=shared))
+            return OwnCopyPipe(ours, shared)
         host, port = split_address(address)
         try:
             async with await trio.open_tcp_stream(host, port) as stream:
@@ -181,13 +184,13 @@ class Sockets:
         """Have a writer prove the key on a new connection, and give that a thread. On failure it is closed."""
         with suppress(*BROKEN, Refused), trio.fail_after(CONNECT_S):
             pipe = await self._secured(connection, None)
-            self._start_thread(pipe.socket, group)
+            self._start_thread(pipe.socket, group, answer_requests)
 
-    def _start_thread(self, connection: socket.socket, group: str) -> None:
+    def _start_thread(self, connection: socket.socket, group: str, loop: _Loop) -> None:
         """Start the thread that answers a writer on this connection. Raises OSError if no thread can start."""
         connection.setblocking(True)
         session = _CountedSession(self._find, connection, group)
-        thread = threading.Thread(target=self._answer, args=(connection, session), name="copy", daemon=True)
+        thread = threading.Thread(target=self._answer, args=(connection, session, loop), name="copy", daemon=True)
         with self._lock:
             try:
                 thread.start()
@@ -197,10 +200,10 @@ class Sockets:
             self._served[connection] = thread
             self._sessions.add(session)
 
-    def _answer(self, connection: socket.socket, session: _CountedSession) -> None:
+    def _answer(self, connection: socket.socket, session: _CountedSession, loop: _Loop) -> None:
         """Answer one writer's requests until its connection ends, and then clean up. It runs in its own thread."""
         try:
-            answer_requests(connection, session)
+            loop(connection, session)
         except OSError:
             pass
         except Exception:

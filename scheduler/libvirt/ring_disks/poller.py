@@ -8,7 +8,7 @@ pipes whose sockets are ready, sends all that they have queued, and waits for mo
 
 Invariants:
 - It waits on sockets alone, and only while no other task is known to have work.
-- After _SLICE_S it begins no further round. So timers and other sockets are late by little more than that.
+- After `slice_s` it begins no further round. So timers and other sockets are late by little more than that.
 - What a pipe has queued is pushed before the poller or the event loop waits.
 """
 
@@ -22,8 +22,6 @@ from typing import Final
 import trio
 
 _SLICE_S: Final = 0.002
-_LINGER_S: Final = 0.001
-"""The shortest wait that epoll has."""
 
 
 class Poller(trio.abc.Instrument):
@@ -34,6 +32,8 @@ class Poller(trio.abc.Instrument):
         """Each sends one pipe's queue. They are called once, the last one first."""
         self.scratch = memoryview(bytearray(256 << 10))
         """A buffer for receiving, which any pipe may use until it next waits or calls others."""
+        self.slice_s = _SLICE_S
+        """A process with only one disk can afford more. It waits for up to half of that between two rounds."""
         self._epoll = select.epoll()
         self._callbacks: dict[int, Callable[[int], None]] = {}
         self._token = trio.lowlevel.current_trio_token()
@@ -79,7 +79,7 @@ class Poller(trio.abc.Instrument):
     def _serve_slice(self) -> None:
         """Serve rounds of ready sockets, until they are quiet, another task has work, or the time is over."""
         callbacks = self._callbacks
-        end_s = time.monotonic() + _SLICE_S
+        end_s = time.monotonic() + self.slice_s
         wait_s = 0.0
         while ready := self._epoll.poll(wait_s):
             for descriptor, events in ready:
@@ -88,7 +88,7 @@ class Poller(trio.abc.Instrument):
             self._push()
             if self._has_other_work or time.monotonic() > end_s:
                 return
-            wait_s = _LINGER_S
+            wait_s = self.slice_s / 2
 
 
 _POLLER: Final = trio.lowlevel.RunVar[Poller]("poller")

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
-from functools import partial
-from itertools import groupby
 
 from scheduler.libvirt.ring_disks import messages
 from scheduler.libvirt.ring_disks.checked_files import file_name
@@ -37,6 +35,8 @@ _DONE = REPLY.pack(OK, 0)
 _QUERIES = frozenset(
     (READ, messages.EXTENTS, messages.DIGESTS, messages.CHECK, messages.SUMS, messages.UNCHECKED, messages.STAMPS)
 )
+_ALONE = frozenset((messages.HELLO, messages.PROMISE, messages.RECORD, JOIN, FLUSH))
+"""Earlier replies must not wait for a sync. Only data requests share a `prepare`."""
 _RUN_REQUEST_BYTES_MAX = 64 << 10
 _RUN_LENGTH_MAX = 128
 """Each request takes two of the 256 system calls that the extension of batch_io.py makes at once."""
@@ -49,15 +49,16 @@ def parse(buffer: memoryview) -> tuple[list[Request], int, int]:
     requests: list[Request] = []
     at = 0
     size = len(buffer)
-    while size - at >= REQUEST.size:
+    head_bytes = REQUEST.size
+    while size - at >= head_bytes:
         kind, file, offset, length, tag = REQUEST.unpack_from(buffer, at)
-        body_at = at + REQUEST.size
+        body_at = at + head_bytes
         end = body_at + length if kind in WITH_BODY else body_at
         if end > size:
             return requests, at, end - at
         requests.append((kind, file, offset, length, tag, buffer[body_at:end]))
         at = end
-    return requests, at, REQUEST.size
+    return requests, at, head_bytes
 
 
 class Session:
@@ -74,8 +75,7 @@ class Session:
         """Apply a batch of requests in order, and send their replies. Return False if the connection must end."""
         start = 0
         for index, request in enumerate(requests):
-            # Earlier replies must not wait for a sync. Only data requests share a `prepare`.
-            if request[0] in (messages.HELLO, messages.PROMISE, messages.RECORD, JOIN, FLUSH):
+            if request[0] in _ALONE:
                 if not self._answer(requests[start:index]):
                     return False
                 if not self._answer([request]):
@@ -170,16 +170,18 @@ class Session:
 
     def _apply_in_runs(self, copy: Copy, requests: list[Request]) -> None:
         """Apply requests in order, each run of small reads or writes of one file together. Raises as `_apply` does."""
-        for key, group in groupby(requests, partial(_run_key, copy.grain_bytes)):
-            run = list(group)
-            for start in range(0, len(run), _RUN_LENGTH_MAX):
-                part = run[start : start + _RUN_LENGTH_MAX]
-                done_count = 0 if key is None else self._apply_run(copy, *key, part)
-                for request in part[done_count:]:
-                    self._apply(copy, *request)
+        start = 0
+        while start < len(requests):
+            run = _first_run(requests[start : start + _RUN_LENGTH_MAX], copy.grain_bytes)
+            done_count = self._apply_run(copy, run) if run else 0
+            end = start + max(len(run), 1)
+            for request in requests[start + done_count : end]:
+                self._apply(copy, *request)
+            start = end
 
-    def _apply_run(self, copy: Copy, kind: int, file: int, run: list[Request]) -> int:
+    def _apply_run(self, copy: Copy, run: list[Request]) -> int:
         """Apply the first requests of a run together, and queue their replies. Return how many those are."""
+        kind, file = run[0][:2]
         if kind == WRITE:
             for count in copy.write_blocks(file, run):
                 self._replies.append(_DONE * count)
@@ -209,12 +211,16 @@ class Session:
             self._replies.append(_DONE)
 
 
-def _run_key(grain_bytes: int, request: Request) -> tuple[int, int] | None:
-    """Return the kind and the file of a small read or write of whole blocks, and None for any other request."""
-    kind, file, offset, length, _, _ = request
-    is_small = 0 < length <= _RUN_REQUEST_BYTES_MAX
-    is_aligned = offset % grain_bytes == 0 and length % grain_bytes == 0
-    return (kind, file) if kind in (WRITE, READ) and is_small and is_aligned else None
+def _first_run(requests: list[Request], grain_bytes: int) -> list[Request]:
+    """Return the first requests that are all small reads, or all small writes, of whole blocks of one file."""
+    run_kind, run_file = requests[0][:2]
+    if run_kind not in (WRITE, READ):
+        return []
+    for count, (kind, file, offset, length, _, _) in enumerate(requests):
+        is_small = 0 < length <= _RUN_REQUEST_BYTES_MAX
+        if kind != run_kind or file != run_file or not is_small or offset % grain_bytes or length % grain_bytes:
+            return requests[:count]
+    return requests
 
 
 def _change(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int, body: Buffer) -> None:

@@ -81,6 +81,16 @@ def test_a_batch_equals_its_requests_one_by_one(steps):
         assert together.state() == singly.state()
 
 
+def test_a_batch_stamps_both_regions_of_a_write_across_their_border():
+    border = Geometry().region_bytes
+    requests = [request(WRITE, 2, 0, BLOCK, 1), request(WRITE, 2, border - BLOCK, 2 * BLOCK, 2)]
+    with served() as copy:
+        copy.ask(request(WRITE, 2, 0, BLOCK, 4))
+        assert copy.ask(*requests) == DONE * 2
+        stamps = copy.ask(request(messages.STAMPS))[REPLY.size :]
+    assert dict(messages.PAIR.iter_unpack(stamps)) == {messages.region_key(2, 0): 7, messages.region_key(2, 1): 2}
+
+
 def test_a_damaged_block_fails_only_its_own_read():
     with served() as copy:
         writes = [request(WRITE, 2, number * BLOCK, BLOCK, number + 1) for number in range(3)]
