@@ -8,7 +8,8 @@ pipes whose sockets are ready, sends all that they have queued, and waits for mo
 
 Invariants:
 - It waits on sockets alone, and only while no other task is known to have work.
-- After `slice_s` it begins no further round. So timers and other sockets are late by little more than that.
+- After its slice of time it begins no further round. So timers and other sockets are late by little more than that.
+- The slice is shortest after another task has had work, because more is likely to follow. It then doubles, up to a limit.
 - What a pipe has queued is pushed before the poller or the event loop waits.
 """
 
@@ -21,7 +22,10 @@ from typing import Final
 
 import trio
 
-_SLICE_S: Final = 0.002
+_SLICE_S_MIN: Final = 0.002
+"""The poller waits for half a slice between rounds, and the shortest wait of epoll is 1 ms."""
+_SLICE_S_MAX: Final = 0.016
+"""It spans several flushes, so that a guest's requests seldom wait for a turn of the event loop."""
 
 
 class Poller(trio.abc.Instrument):
@@ -32,8 +36,7 @@ class Poller(trio.abc.Instrument):
         """Each sends one pipe's queue. They are called once, the last one first."""
         self.scratch = memoryview(bytearray(256 << 10))
         """A buffer for receiving, which any pipe may use until it next waits or calls others."""
-        self.slice_s = _SLICE_S
-        """A process with only one disk can afford more. It waits for up to half of that between two rounds."""
+        self._slice_s = _SLICE_S_MIN
         self._epoll = select.epoll()
         self._callbacks: dict[int, Callable[[int], None]] = {}
         self._token = trio.lowlevel.current_trio_token()
@@ -65,6 +68,7 @@ class Poller(trio.abc.Instrument):
         """Note that a task can run."""
         if task is not self._task:
             self._has_other_work = True
+            self._slice_s = _SLICE_S_MIN
 
     def _push(self) -> None:
         while self.due:
@@ -79,7 +83,9 @@ class Poller(trio.abc.Instrument):
     def _serve_slice(self) -> None:
         """Serve rounds of ready sockets, until they are quiet, another task has work, or the time is over."""
         callbacks = self._callbacks
-        end_s = time.monotonic() + self.slice_s
+        slice_s = self._slice_s
+        self._slice_s = min(2 * slice_s, _SLICE_S_MAX)
+        end_s = time.monotonic() + slice_s
         wait_s = 0.0
         while ready := self._epoll.poll(wait_s):
             for descriptor, events in ready:
@@ -88,7 +94,7 @@ class Poller(trio.abc.Instrument):
             self._push()
             if self._has_other_work or time.monotonic() > end_s:
                 return
-            wait_s = self.slice_s / 2
+            wait_s = slice_s / 2
 
 
 _POLLER: Final = trio.lowlevel.RunVar[Poller]("poller")

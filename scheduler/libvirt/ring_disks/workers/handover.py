@@ -82,10 +82,15 @@ async def _flush(opened: OpenSet) -> None:
     _require_settled(opened)
 
 
+def require_free_stores(node: Node) -> None:
+    """Raise TryAgain while a store is locked. Each attempt at a handover would hold the guest, and leave a thread."""
+    if any(store.is_locked for store in node.stores.values()):
+        raise TryAgain("a drive is busy or hangs")
+
+
 async def sync_copies(node: Node, group: str) -> None:
     """Sync most of what a handover must sync, while the guest goes on. Raises TryAgain."""
-    if any(store.is_locked for store in node.stores.values()):  # each attempt would hold the guest, and leave a thread
-        raise TryAgain("a drive is busy or hangs")
+    require_free_stores(node)
     with _within(_SYNC_S_MAX):
         for store in list(node.stores.values()):
             await node.machine.blocking(partial(store.sync, group))

@@ -296,6 +296,8 @@ class Loan:
         """Try once to take the set back in order. Raises TryAgain if it stays, and HypervisorError."""
         node = self._node
         await self._call(calls.SyncCopies())
+        if not self._is_recalled:
+            handover.require_free_stores(node)
         async with handover.other_writer_paused(node, self.group):
             with handover.moving(self._serving, self.group):
                 self.peer.note(await self._call(calls.GiveBack()))

@@ -34,7 +34,6 @@ from scheduler.libvirt.ring_disks.folder import Drive, StoreFolder
 from scheduler.libvirt.ring_disks.node import Machine, Node
 from scheduler.libvirt.ring_disks.pace import Pace
 from scheduler.libvirt.ring_disks.peers import Peer
-from scheduler.libvirt.ring_disks.poller import current_poller
 from scheduler.libvirt.ring_disks.serving import STOP_S_MAX, Serving, Surroundings, run_shielded
 from scheduler.libvirt.ring_disks.upkeep import Upkeep, maintain_store
 from scheduler.libvirt.ring_disks.workers import calls, handover
@@ -42,8 +41,6 @@ from scheduler.libvirt.ring_disks.workers.hatch import Hatch
 from scheduler.libvirt.wire import UNIX, Access, Agent
 
 _RETRY_S: Final = 0.5
-_SLICE_S: Final = 0.016
-"""It spans several flushes, so that a guest's requests seldom wait for a turn of the event loop."""
 
 
 class _OneSetFolder(StoreFolder):
@@ -195,7 +192,6 @@ async def work(
     assignment: calls.Assignment, name: str, folder: Path, access: Access, load_master_keys: LoadMasterKeys
 ) -> None:
     """Run a worker of the host with that name and folder, until the service ends it or this is cancelled."""
-    current_poller().slice_s = _SLICE_S
     own = folder / ring.FOLDER
     host = Surroundings(name, access, assignment.boot, partial(_OneSetFolder, assignment.group, own), load_master_keys)
     service = Agent(name, f"{UNIX}{own / ring.CONTROL_SOCKET}", access)
