@@ -91,9 +91,9 @@ async def create(visit: Visit) -> Done:
             users=(user,),
         )
     )
-    # Its address follows within moments. No failure may keep the password from being shown.
+    # Its address and then its host name follow within moments. No failure may keep the password from being shown.
     with trio.move_on_after(ADDRESS_S_MAX), suppress(ServiceError):
-        while not made.address and not made.is_settled:
+        while not made.host_name and not made.is_settled:
             made = await visit.ask(databases.ShowDatabase(made.record.id, visit.project, ADDRESS_S_MAX / 10))
     go = url("/databases/show", key_of(made.record))
     return Done(f"Creating {displayed(made.record)}", go=go, show=login_blocks(made, user))
