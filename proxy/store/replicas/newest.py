@@ -49,6 +49,8 @@ class Version:
     """
     undecided: Mapping[Replica, ObjectEntry] | None = None
     """What each device holds, if the result may rest on a failed write (write_back.py)."""
+    few_tombstones: Mapping[Replica, ObjectEntry] | None = None
+    """What each device holds, if that is only tombstones, and on fewer than a majority of the primaries."""
 
     @property
     def live(self) -> bool:
@@ -133,6 +135,23 @@ async def find_for_deletion(cluster: Cluster, key: bytes) -> Version:
         return await find_decided(cluster, key, newest=True)
     cluster.observe(key, max(entry.timestamp for entry in held.values()))  # an old tombstone must not stay the newest
     return choose(version.placement, key, [(one, Found(_FOUND, entry)) for one, entry in live.items()], False)
+
+
+async def confirm_deletion(cluster: Cluster, version: Version) -> None:
+    """Copy a tombstone that only a minority holds, before a client is told that its object is gone. Raises NotReplicated.
+
+    The deletion may have failed. A primary that has not answered may then have the object, and the others have missed it.
+    """
+    held = version.few_tombstones
+    if held is None or version.degraded or not all(replica.filled for replica in held):
+        return
+    try:
+        await write_back(cluster, version.placement, version.key, held)
+    except InsufficientStorage:
+        return
+    again = await find_version(cluster, version.key, data=False, newest=True)
+    if again.few_tombstones or again.undecided or again.degraded:
+        raise NotReplicated(version.key)
 
 
 def _find_locally(cluster: Cluster, placement: Placement, key: bytes, data: bool) -> Version | None:
@@ -272,4 +291,6 @@ def choose(placement: Placement, key: bytes, found: list[tuple[Replica, Found]],
     if replicated is not None and version_of(replicated) == version_of(best):
         replicated = best
     sources, undecided = tuple(replica for replica, _ in holders), None if is_decided(placement, held) else held
-    return Version(placement, key, best, data, sources, degraded, replicated, undecided)
+    has_few_tombstones = best.deleted and undecided is None and not placement.suffices(held)
+    few_tombstones = held if has_few_tombstones else None
+    return Version(placement, key, best, data, sources, degraded, replicated, undecided, few_tombstones)

@@ -53,6 +53,7 @@ from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import LEASE_MS, Busy, DeviceTime, Hold, hold_object
 from proxy.store.replicas.newest import (
     Version,
+    confirm_deletion,
     find_before_lock,
     find_decided,
     find_for_deletion,
@@ -244,8 +245,10 @@ class Commits:
     # ------------------------------------------------------------------------------------------------------ tombstones
 
     async def find_entry_to_delete(self, target: ObjectName, conditions: Conditions) -> Version:
-        """What a deletion starts from."""
-        return await (find_decided if conditions else find_for_deletion)(self._cluster, target.key)
+        """Return what a deletion starts from. Raises Unavailable."""
+        version = await (find_decided if conditions else find_for_deletion)(self._cluster, target.key)
+        await confirm_deletion(self._cluster, version)
+        return version
 
     async def find_to_delete(
         self, target: ObjectName, conditions: Conditions = NO_CONDITIONS

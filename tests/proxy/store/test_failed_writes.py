@@ -162,6 +162,27 @@ async def test_a_refusal_stays_true_when_the_only_copy_is_lost(small, settings, 
     assert await get(small.store, b"x") == bytes(size_bytes)
 
 
+@pytest.mark.parametrize("settings", [{}, LOCKABLE], ids=["plain", "versions"])
+async def test_a_repeated_deletion_copies_a_lone_tombstone(small, settings):
+    """The second primary has missed the object, and the third, which has it, is down."""
+    version, key = await stored(small, settings)
+    placement = small.cluster.place(key)
+    entry, *_ = await entries(small, key)
+    with only_first_takes(small, key, *DELETIONS), pytest.raises(Unavailable):
+        await small.store.delete_object(*X, version=version)
+    await placement.primaries[1].client.call(ForgetObject(placement.hash, key, *entry[:2]))
+    await small.stop(small.primaries(key)[2])
+    with only_first_takes(small, key, *DELETIONS), pytest.raises(Unavailable):
+        await small.store.delete_object(*X, version=version)
+    with pytest.raises(NoSuchObject):
+        await small.store.delete_object(*X, version=version)
+    await small.start(small.primaries(key)[2])
+    await lose(small, key, 1)
+    await replicate(small)
+    with pytest.raises(NoSuchObject):
+        await small.store.head_object(*X, version=version)
+
+
 async def test_a_conditional_deletion_finishes_a_failed_one(small):
     """It says that the object is gone, and removes its row. Both stay true without the first device."""
     _, key = await stored(small, {})
