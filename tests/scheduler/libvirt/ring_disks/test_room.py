@@ -98,7 +98,7 @@ async def test_a_copy_that_was_left_out_for_lack_of_room_returns_after_the_delet
         await a.create()
         await fill(a, 1, range(32))
         await a.snapshot("before")
-        await fill(a, 2, range(44))
+        await fill(a, 2, range(40))  # fits on the others, also if they have made their ballast by now
         await a.until(lambda found: not all_current(found))
         await a.call(ring.DeleteRingDisk("before"))
         await merged(a)
