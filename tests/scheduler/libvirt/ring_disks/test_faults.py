@@ -133,7 +133,7 @@ class FaultRun:
         """
         while not self.is_ending:
             name, lowest = f"snapshot-{self.snapshot_count}", self.guest.flushed
-            await persist(lambda: self.holder.snapshot(name))  # noqa: B023
+            await persist(lambda: self._snapshot_once(name))  # noqa: B023
             highest = [next(self._versions)] * BLOCK_COUNT
             await trio.sleep(self._random.uniform(0, 2))
             check_between(lowest, await persist(lambda: self.read(name, "")), highest, name)  # noqa: B023
@@ -142,6 +142,11 @@ class FaultRun:
                 await self._change_key()
             self.snapshot_count += 1
         await self.delete(f"snapshot-{self.snapshot_count - 1}")
+
+    async def _snapshot_once(self, name):
+        """Look first, as an agent does: an earlier attempt may have lost only its answer."""
+        if await self.holder.find(name) is None:
+            await self.holder.snapshot(name)
 
     async def _change_key(self):
         try:
