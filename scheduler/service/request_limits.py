@@ -30,19 +30,22 @@ CHARACTERS_MAX: Final = 2 << 20
 """In all texts together. An API's body has half as many, and a text may be copied into two fields."""
 _BOUNDED_ELSEWHERE: Final = (StackSource, CheckRoom, CheckWiring)
 """The limits of a stack apply to its source, and to the room and the networks that it needs."""
+_TEXTS: Final = (str, bytes)
+"""A constant, because `str | bytes` would build a new union for each of up to 100,000 values."""
 
 
 def check_limits(request: Request[Any]) -> None:
     """Raise ServiceError if the request is beyond a limit. The check itself stops there."""
     item_count = character_count = 0
-    waiting: list[tuple[str, object]] = [("the request", request)]
+    waiting: list[tuple[str, Any]] = [("the request", request)]
     while waiting:
         name, value = waiting.pop()
-        if isinstance(value, str | bytes):
+        kind: type = type(value)
+        if isinstance(value, _TEXTS):
             character_count += len(value)
-        elif field_names := _measured_fields(type(value)):  # type: ignore[arg-type]
+        elif field_names := _measured_fields(kind):
             waiting += [(each, found) for each in field_names if (found := getattr(value, each))]
-        elif isinstance(value, tuple | list | set | frozenset | Mapping):
+        elif _is_collection(kind):
             if len(value) > ITEMS_MAX:
                 raise _refusal(f"{name} can have at most {ITEMS_MAX:,} items")
             if (item_count := item_count + len(value)) > ALL_ITEMS_MAX:
@@ -59,6 +62,12 @@ def _measured_fields(kind: type) -> tuple[str, ...]:
     if not is_dataclass(kind) or issubclass(kind, _BOUNDED_ELSEWHERE):
         return ()
     return tuple(each.name for each in fields(kind) if each.name != "keys")
+
+
+@cache
+def _is_collection(kind: type) -> bool:
+    """Tell whether the values of a type have items. It is cached, because the test for a Mapping is slow."""
+    return issubclass(kind, tuple | list | set | frozenset | Mapping)
 
 
 def _refusal(limit: str) -> ServiceError:
