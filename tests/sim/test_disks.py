@@ -191,6 +191,21 @@ async def test_a_copy_that_returns_ends_the_wait_for_a_silent_one(hosts: Ring, d
 
 
 @scripted
+async def test_no_back_off_follows_an_election_that_has_waited_for_a_silent_host(hosts: Ring, disk: Managed) -> None:
+    """One host is cut off, and another is down for long. Whenever that returns, an election is asking for it."""
+    c = hosts.hosts["c"]
+    hosts.wires.cuts += [("a", "b"), ("b", "a")]
+    for down_s in range(50, 55):
+        c.kill()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(disk.guest.write, SECTORS)
+            await trio.sleep(down_s)
+            c.start()
+            nursery.cancel_scope.relative_deadline = 2.0
+        assert not nursery.cancel_scope.cancelled_caught
+
+
+@scripted
 async def test_an_election_gives_up_a_slow_copy_when_a_current_one_returns(hosts: Ring, disk: Managed) -> None:
     """One drive is dying, and another host's service restarts. Only meanwhile does the election need that drive."""
     _, b, c = hosts.hosts.values()

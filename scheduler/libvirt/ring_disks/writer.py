@@ -297,14 +297,17 @@ class Writer:
         backoff = Backoff(*_RETRY_S)
         try:
             while True:
+                began_s = trio.current_time()
                 has_served = await self._run_epoch()
                 if has_served is None:
                     return
                 if has_served:
                     backoff.reset()
                 else:
+                    took_s = trio.current_time() - began_s  # an election that met a silent host has waited already
+                    wait_s = max(_RETRY_S[0], backoff.next_s() - took_s)
                     jitter = 0.5 + self._context.random.random()
-                    await trio.sleep(backoff.next_s() * jitter)
+                    await trio.sleep(wait_s * jitter)
         finally:
             self._links = None
             self.stream.end()
