@@ -6,6 +6,7 @@ A kill leaves the page cache alone. Lost and torn writes are the simulator's par
 from __future__ import annotations
 
 import hashlib
+import math
 import os
 import shutil
 import signal
@@ -55,6 +56,8 @@ BUSY_REQUESTS = 30
 """So low that the guest gets workers on all hosts whenever its copies are current."""
 WORKER_S_MAX = 20.0
 SNAPSHOTS_PER_KEY = 10
+NAMED_LAYERS, UNMERGED_LAYERS_MAX = 2, 3
+"""Those of the disk and its last snapshot, and how many more may wait. A host merges one layer a second at best."""
 FULL = "its file system is full"
 
 
@@ -138,10 +141,18 @@ class FaultRun:
             await trio.sleep(self._random.uniform(0, 2))
             check_between(lowest, await persist(lambda: self.read(name, "")), highest, name)  # noqa: B023
             await self.delete(f"snapshot-{self.snapshot_count - 1}")
+            await self._await_layers(NAMED_LAYERS + UNMERGED_LAYERS_MAX)
             if self.snapshot_count >= self.key_count * SNAPSHOTS_PER_KEY:
+                await self._await_layers(NAMED_LAYERS)  # the last conversion is over
                 await self._change_key()
             self.snapshot_count += 1
         await self.delete(f"snapshot-{self.snapshot_count - 1}")
+
+    async def _await_layers(self, most):
+        """Wait until merges have left the holder's copy with at most so many layers, or the run ends."""
+        async for _ in polls(math.inf, 0.1):
+            if self.is_ending or sum(file.suffix == ".data" for file in self.holder.files()) <= most:
+                return
 
     async def _snapshot_once(self, name):
         """Look first, as an agent does: an earlier attempt may have lost only its answer."""
