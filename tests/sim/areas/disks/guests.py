@@ -291,6 +291,16 @@ class Client:
             return False
         return any(self._ring.troubled[name] for name in self._ring.hosts if name not in record.stores)
 
+    def _may_wait_for_block(self, record: Record | None, current: list[str]) -> bool:
+        """A current copy is damaged, and an election waits for a member that is away and may have that block."""
+        ring, group = self._ring, self.opening.group
+        opened = self.host.service.node.opened.get(group)
+        if record is None or opened is None or not opened.writer.waits_for_member:
+            return False
+        folders = [ring.hosts[store].drive.copies.get(group) for store in current]
+        is_damaged = any(folder is not None and ring.damage.harm_in(folder) for folder in folders)
+        return is_damaged and any(ring.troubled[store] or ring.ailing[store] for store in record.members)
+
     async def _watch(self) -> None:
         """No request may wait long while a majority of the copies is current and free of faults."""
         ring, fine_since_s = self._ring, dict[str, float]()
@@ -300,6 +310,7 @@ class Client:
             is_served = self.is_checked and not self.is_paused and not ring.troubled[self.host.name]
             is_served &= not any(ring.slow[each] for each in current)
             is_served &= not self._may_wait_for_outsider(record)
+            is_served &= not self._may_wait_for_block(record, current)
             fine = [each for each in current if is_served and not ring.troubled[each] and not ring.ailing[each]]
             fine_since_s = {store: fine_since_s.get(store, now_s) for store in fine}
             steady = [store for store in fine if fine_since_s[store] < now_s - WAIT_S_MAX]
