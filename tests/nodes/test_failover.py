@@ -34,6 +34,8 @@ GUEST_S_MAX, API_S_MAX, AWAY_S = 45, 30, 120
 SETTINGS = "/etc/ringstead/node.toml"
 RING_PORT = 6301
 GAP_S_MAX = 5.0
+VOLUMES = ("vdc", "vdd", "vde")
+"""Named as in the guest, where they follow the root disk and the config drive."""
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 
 
@@ -204,16 +206,18 @@ def test_a_node_with_many_guests_and_a_standby_dies(site: CloudSite) -> None:
 class SyncedWrites:
     """Has the guest write and sync in a loop. It is timed here, because a paused guest's clock hides the pause."""
 
-    def __init__(self, guest: Session) -> None:
+    def __init__(self, guest: Session, files: list[str]) -> None:
         self.is_ending = False
+        self._files = " ".join(files)
         self.gaps_s: dict[str, float] = {}
         self._guest = guest
         self._ends_s = [time.monotonic()]
 
     def run(self) -> None:
-        """Write until `is_ending`. An I/O error raises AssertionError."""
+        """Write to one file after the other, until `is_ending`. An I/O error raises AssertionError."""
+        write = "dd if=/dev/urandom of=$file bs=64k count=4 conv=notrunc,fsync"
         while not self.is_ending:
-            self._guest("dd if=/dev/urandom of=/root/busy bs=64k count=4 conv=notrunc,fsync")
+            self._guest(f"(for file in {self._files}; do {write} || exit; done)")
             self._ends_s.append(time.monotonic())
 
     @contextmanager
@@ -256,6 +260,19 @@ def eager_workers(site: CloudSite) -> Iterator[None]:
             node.host.run("sh", "-c", f"cat >{SETTINGS}", input=text)
 
 
+@contextmanager
+def attached_volumes(site: CloudSite) -> Iterator[None]:
+    """Give the guest the VOLUMES, on the ring."""
+    node = site.nodes[0]
+    with ExitStack() as stack:
+        for name in VOLUMES:
+            node(f"volume create {name} --size 64M --storage ring --wait")
+            stack.callback(node, f"volume delete {name} --wait")
+            node(f"volume attach {name} {SERVER} --wait")
+            stack.callback(node, f"volume detach {name} --wait")
+        yield
+
+
 def await_worker(node: CloudNode) -> None:
     """Wait until a child of the node's disk service has a copy's data open."""
     script = f"for pid in $(pgrep -P {disk_service(node)['pid']}); do readlink /proc/$pid/fd/*; done"
@@ -264,7 +281,10 @@ def await_worker(node: CloudNode) -> None:
 
 @full_size_only
 def test_a_guest_writes_on_through_restarts_and_a_crash(site: CloudSite) -> None:
-    """No write waits five seconds or fails, whether the disk has workers or not. The guest's clock is right afterwards."""
+    """No round of writes to four disks takes five seconds or fails, with or without workers. The clock is right afterwards.
+
+    QEMU connects to each disk at its first request, so writing to one after the other is the worst case.
+    """
     holder = next(node for node in site.nodes if node.guests())
 
     def restart(node: CloudNode, condition: str) -> None:
@@ -275,9 +295,11 @@ def test_a_guest_writes_on_through_restarts_and_a_crash(site: CloudSite) -> None
         new = disk_service(node)
         assert (new["pid"] != old["pid"], new["state"], new["deaths"]) == (True, "ready", 0)
 
-    with site.session() as guest, ThreadPoolExecutor(1) as pool:
+    with attached_volumes(site), site.session() as guest, ThreadPoolExecutor(1) as pool:
         before = guest(BOOT_ID)
-        writes = SyncedWrites(guest)
+        devices = [f"/dev/{name}" for name in VOLUMES]
+        guest.await_true(f"test -b {devices[-1]}")
+        writes = SyncedWrites(guest, ["/root/busy", *devices])
         writing = pool.submit(writes.run)
         try:
             with eager_workers(site):
