@@ -56,9 +56,11 @@ def wrapping_problems(view: View, keys: MasterKeyIds, wrapping: Wrapping, *, enc
     if keys.problem and not wrapping.master_id:
         yield f"no encrypted disk can be created: the master key in force is unknown ({keys.problem})"
     effect = "disks keep an earlier master key" if wrapping.master_id else "no encrypted disk can be created"
+    # A host's report shows a new key up to a minute after the host has got it.
+    copy_keys = f"wait a minute after a rotation; if this lasts, {COPY_KEYS}" if wrapping.master_id else COPY_KEYS
     for seen in wrapping.lacking:
         name = seen.report.host.name
-        remedy = "bring it back, or remove it from the cluster" if seen.problem else COPY_KEYS
+        remedy = "bring it back, or remove it from the cluster" if seen.problem else copy_keys
         yield f"{effect} until host {name} has master key {wrapping.awaited_id}: {remedy}"
     if wrapping.master_id and view.wrapped_counts.keys() - {wrapping.master_id}:
         yield "some disks' keys are still wrapped by an earlier master key: each needs a majority of its copies"

@@ -84,6 +84,8 @@ async def test_a_later_key_waits_for_a_silent_host_until_that_is_removed() -> No
     hosts = cluster("a1", "b1")
     hosts.agents[uuid_of(4)] = dead = FakeAgent(4, master_ids=("a1",))
     await settle(hosts, "a1")
+    [problem] = await settle(hosts, "b1")
+    assert problem.endswith(f"has master key b1: wait a minute after a rotation; if this lasts, {COPY_KEYS}")
     dead.is_silent = True
     [problem] = await settle(hosts, "b1")
     assert problem.startswith("disks keep an earlier master key until host h4 has master key b1: bring it back")
