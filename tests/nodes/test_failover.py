@@ -283,7 +283,7 @@ def await_worker(node: CloudNode) -> None:
 def test_a_guest_writes_on_through_restarts_and_a_crash(site: CloudSite) -> None:
     """No round of writes to four disks takes five seconds or fails, with or without workers. The clock is right afterwards.
 
-    QEMU connects to each disk at its first request, so writing to one after the other is the worst case.
+    QEMU connects to each disk at its first request, so the waits of one round add up.
     """
     holder = next(node for node in site.nodes if node.guests())
 

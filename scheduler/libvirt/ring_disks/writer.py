@@ -298,14 +298,18 @@ class Writer:
         try:
             while True:
                 began_s = trio.current_time()
+                epoch_before = self._epoch
                 has_served = await self._run_epoch()
                 if has_served is None:
                     return
                 if has_served:
                     backoff.reset()
                 else:
-                    took_s = trio.current_time() - began_s  # an election that met a silent host has waited already
-                    wait_s = max(_RETRY_S[0], backoff.next_s() - took_s)
+                    wait_s = backoff.next_s()
+                    # An election that found no majority has waited already. Rivals for an epoch need the whole wait.
+                    if self._epoch == epoch_before:
+                        took_s = trio.current_time() - began_s
+                        wait_s = max(_RETRY_S[0], wait_s - took_s)
                     jitter = 0.5 + self._context.random.random()
                     await trio.sleep(wait_s * jitter)
         finally:

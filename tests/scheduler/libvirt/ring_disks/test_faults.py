@@ -56,6 +56,7 @@ BUSY_REQUESTS = 30
 """So low that the guest gets workers on all hosts whenever its copies are current."""
 WORKER_S_MAX = 20.0
 SNAPSHOTS_PER_KEY = 10
+KEYS_MIN = 5
 NAMED_LAYERS, UNMERGED_LAYERS_MAX = 2, 3
 """Those of the disk and its last snapshot, and how many more may wait. A host merges one layer a second at best."""
 FULL = "its file system is full"
@@ -265,6 +266,7 @@ async def test_no_flushed_block_is_lost(folder, request):
         with request.getfixturevalue("capsys").disabled():  # asked for earlier, it would hide the progress from `-s`
             print(f"\n{len(faults)} faults, {run.report()}")
         assert run.pauses_s["kill writer's worker"]
+        assert run.key_count >= KEYS_MIN or not FULL_SIZE, "merges or conversions have stalled under the faults"
         check_between(run.guest.written, await run.read(), run.guest.sent, "at the end")
         await run.holder.until(all_current)
         await eventually(lambda: all(len(host.files()) == 1 for host in hosts.all), "the layers are merged")

@@ -292,14 +292,20 @@ class Client:
         return any(self._ring.troubled[name] for name in self._ring.hosts if name not in record.stores)
 
     def _may_wait_for_block(self, record: Record | None, current: list[str]) -> bool:
-        """A current copy is damaged, and an election waits for a member that is away and may have that block."""
+        """An election waits for a member that is away, and no other current copy can vouch for a damaged block.
+
+        A copy vouches if it has no damage, and no region that a crash has left unchecked.
+        """
         ring, group = self._ring, self.opening.group
         opened = self.host.service.node.opened.get(group)
         if record is None or opened is None or not opened.writer.waits_for_member:
             return False
-        folders = [ring.hosts[store].drive.copies.get(group) for store in current]
-        is_damaged = any(folder is not None and ring.damage.harm_in(folder) for folder in folders)
-        return is_damaged and any(ring.troubled[store] or ring.ailing[store] for store in record.members)
+        folders = {store: ring.hosts[store].drive.copies.get(group) for store in current}
+        damaged = {store for store, folder in folders.items() if folder is not None and ring.damage.harm_in(folder)}
+        unchecked = {each.store for each in ring.statuses(group) if not each.has_checksums}
+        away = {store for store in record.members if ring.troubled[store] or ring.ailing[store]}
+        vouching = set(current) - damaged - unchecked - away
+        return bool(damaged) and bool(away) and not vouching
 
     async def _watch(self) -> None:
         """No request may wait long while a majority of the copies is current and free of faults."""
