@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from hashlib import md5
 from typing import NamedTuple
 
+from proxy.store.listings.containers import HOME_CACHE_S
 from tests.sim.world import Violation
 
 NEVER = float("inf")
@@ -163,7 +164,7 @@ class Name:
                 raise Violation(f"{self.key}: write {write.number} has {seen.timestamp}, not {write.low}..{write.high}")
             write.low = write.high = seen.timestamp
         write.value = seen.value
-        if began_s > write.buried_s and not degraded:
+        if began_s > write.buried_s + HOME_CACHE_S and not degraded:  # until then a proxy may know the old container
             raise Violation(f"{self.key}: write {write.number} was left by a container deleted at {write.buried_s}")
         if seen.timestamp < floor:
             raise Violation(

@@ -29,6 +29,16 @@ def test_a_read_gives_the_newest() -> None:
         name.read(Seen(None, 0), 5.0, 5.0)
 
 
+def test_what_a_deleted_container_left_is_gone_after_a_second() -> None:
+    """A proxy looks up a container at most once a second, so until then it may still read the failed write."""
+    name = Name("c/n")
+    name.unknown(name.begin(b"left", 1.0), 100)
+    name.buried(2.0, 3.0)
+    name.read(Seen(b"left", 100), 3.9, 3.9)
+    with pytest.raises(Violation, match="was left by a container"):
+        name.read(Seen(b"left", 100), 4.1, 4.1)
+
+
 def test_a_write_may_be_stamped_again_until_it_is_answered() -> None:
     """Afterwards its first timestamp is as stale as any older one, and a third one is wrong."""
     name = name_with(b"one")
