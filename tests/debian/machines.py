@@ -3,13 +3,15 @@
 The machine has its own kernel, systemd and AppArmor. The peers run at native speed in overlays of the same root file system,
 so they have the same QEMU, libvirt and package, but neither systemd nor AppArmor. Addresses are those of the manual.
 
-It needs two idle cores. With less, the emulated agents miss their deadlines, and the machine counts as a silent host.
+It needs two idle cores. With less, the emulated agents miss their deadlines, and the machine counts as a silent host. So
+tests that pytest runs side by side take turns.
 
 Invariant: everything runs in PID namespaces that end with the test, and the built files are only read.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
@@ -151,7 +153,10 @@ def _bridge(number: int) -> tuple[str, ...]:
 
 
 def _open_switch(stack: ExitStack, built: Path, folder: Path) -> Namespaces:
-    (built / "transcript").write_text("")
+    """Wait until no other test runs a machine, and then begin the transcript and start the switch."""
+    transcript = stack.enter_context((built / "transcript").open("a"))
+    fcntl.flock(transcript, fcntl.LOCK_EX)
+    transcript.truncate(0)
     switch = Namespaces(folder / "switch.log")
     stack.callback(switch.close)
     switch.ip(*_bridge(1))

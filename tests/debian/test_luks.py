@@ -13,7 +13,7 @@ from tests.debian.machines import MAIN_PID, PYTHON, SPARE_DISK, SPARE_FILE, Shel
 from tests.support.first_hour import lines_of
 from tests.support.sizes import full_size_only
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, full_size_only, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, full_size_only, pytest.mark.timeout(3 * 3600)]
 
 KEY_FILE = "/var/lib/ringstead/cluster.key"
 PASSPHRASE = b"a passphrase of the test\n"
