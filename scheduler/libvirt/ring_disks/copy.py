@@ -122,7 +122,7 @@ class Copy:
             is_restored=stored.is_restored or self.is_replaced,
             is_intact=stored.boot == self._context.boot,
             write_count=self._write_count,
-            stamp_sum=sum(self._stamps.values.values()) & TAG_MASK,
+            stamp_sum=self._stamp_sum(),
             writer=self._writer,
             problem=self._problem,
             used_bytes=self.files.used_bytes(),
@@ -133,6 +133,16 @@ class Copy:
         if status != self.status:
             self.status = status
             self._context.changed()
+
+    def _stamp_sum(self) -> int:
+        """Return the sum of the stamps. It is not 0 for a new copy that has data, so that such a copy gets a tombstone.
+
+        A repair sets a region's stamp only after it has written all of its data.
+        """
+        values = self._stamps.values
+        total = sum(values.values()) & TAG_MASK
+        is_being_filled = self._header.record is None and bool(values)
+        return total or int(is_being_filled)
 
     def _save(self, stored: Header) -> None:
         """Make this the copy's header, and store it durably."""

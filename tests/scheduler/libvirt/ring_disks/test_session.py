@@ -42,6 +42,7 @@ class Served:
             host.sr, StoreFolder(folder, host.sr, str(host.directory)), "boot", Random(1), Geometry(), int
         )
         store.check()
+        self.store = store
         self._sent = []
         self.session = Session(lambda sr: store, self._sent.append)
         hello = pack(Hello(host.sr, GROUP, "a", knows_checksums=True))
@@ -119,3 +120,10 @@ def test_a_write_that_finds_no_room_keeps_the_earlier_ones_of_its_batch(monkeypa
         replies = copy.ask(*writes[1:])
         assert replies.startswith(DONE * 2 + bytes([FAILED]))
         assert (copy.path / "1.data").read_bytes() == b"".join(write[-1] for write in writes[:3])
+
+
+def test_a_new_copy_whose_repair_breaks_off_needs_a_tombstone():
+    """A repair's data has no stamp yet. Without a tombstone, that data could outlast the disk's deletion."""
+    with served() as empty, served() as begun:
+        assert begun.ask(request(WRITE, file=2, length=BLOCK, tag=0)) == DONE
+    assert [each.store.status(GROUP).needs_tombstone for each in (empty, begun)] == [False, True]
