@@ -311,15 +311,18 @@ class Client:
         """No request may wait long while a majority of the copies is current and free of faults."""
         ring, fine_since_s = self._ring, dict[str, float]()
         while self.is_running:
+            services = {name: host.service for name, host in ring.hosts.items()}
             await trio.sleep(_POLL_S)
+            restarted = {name for name, host in ring.hosts.items() if host.service is not services[name]}
             now_s, (record, current) = self._world.now_s, ring.current(self.opening.group)
             is_served = self.is_checked and not self.is_paused and not ring.troubled[self.host.name]
+            is_served &= self.host.name not in restarted  # a crash can begin and end between two looks
             is_served &= not any(ring.slow[each] for each in current)
             is_served &= not self._may_wait_for_outsider(record)
             is_served &= not self._may_wait_for_block(record, current)
             fine = [each for each in current if is_served and not ring.troubled[each] and not ring.ailing[each]]
-            fine_since_s = {store: fine_since_s.get(store, now_s) for store in fine}
-            steady = [store for store in fine if fine_since_s[store] < now_s - WAIT_S_MAX]
+            fine_since_s = {store: fine_since_s.get(store, now_s) for store in fine if store not in restarted}
+            steady = [store for store, since_s in fine_since_s.items() if since_s < now_s - WAIT_S_MAX]
             for request in (*self._sent.values(), *self._unsent):
                 if request.made_s < now_s - WAIT_S_MAX and record is not None and has_quorum(steady, record):
                     raise Violation(f"{self.name} has waited {WAIT_S_MAX} s for a {request}, though {steady} are fine")
