@@ -62,7 +62,8 @@ log = structlog.get_logger("ringstead.up")
 FIRST_USER: Final = "admin"
 FIRST_PROJECT: Final = "admin"
 REGION: Final = "us-east-1"
-USER_TIMEOUT_S: Final = 60.0
+USER_TIMEOUT_S: Final = 300.0
+"""An emulated machine needs over a minute, while its services are still starting."""
 SUPERVISOR: Final = liveness.SUPERVISOR
 OPTIONAL_KINDS: Final = frozenset({"xensim", "controller", API})
 """Without these the object store is whole."""
