@@ -138,6 +138,9 @@ class Group:
         """Whether a writer could bring the copies that answer up to date. It is meant for a set without one."""
         found = [self.answers[store] for store in self.record.stores if store in self.answers]
         if self.record.is_deleted:
+            # A former member's copy goes only after an epoch that it has not promised, and the tombstones wait for it.
+            former = [self.answers[store] for store in self.record.former if store in self.answers]
+            found += [each for each in former if each.promised >= self.joined]
             return any(each.needs_tombstone for each in found)
         if len(self.record.members) > COPIES or self.record.incoming in self.answers:
             return True

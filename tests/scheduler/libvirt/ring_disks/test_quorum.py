@@ -3,6 +3,7 @@
 from dataclasses import replace
 from itertools import combinations, pairwise
 
+from scheduler.libvirt.ring_disks.catalog import Group
 from scheduler.libvirt.ring_disks.quorum import choose_source, has_quorum, may_remove, next_members
 from scheduler.libvirt.ring_disks.record import Record, Status
 
@@ -73,6 +74,16 @@ def test_a_tombstone_waits_for_every_store_that_had_a_copy():
     assert not may_remove(members[0], by_store(*members, copy("c", 3)))
     assert not may_remove(members[0], by_store(*members, Status("c", "group", promised=5, stamp_sum=7)))
     assert may_remove(members[0], by_store(*members, Status("c", "group")))
+
+
+def test_a_deleted_set_holds_elections_until_a_former_copy_may_go():
+    """Otherwise that copy and the tombstones would wait for each other."""
+    gone = ABC.with_stores(("a", "b", "d")).deleted()
+    former = Status("c", "group", promised=6, stamp_sum=1)
+    for epoch, may_go in ((5, False), (6, False), (7, True)):
+        answers = by_store(*(copy(store, epoch, gone) for store in "abd"), former)
+        assert may_remove(former, answers) is may_go
+        assert Group("group", gone, epoch, True, answers).needs_election is not may_go
 
 
 def test_a_failed_copy_without_a_record_goes_before_the_tombstones():
