@@ -12,11 +12,14 @@
 
 Each call returns a new context. What a function does not mention, such as the ciphers, is Python's default.
 
+Importing this file makes `TlsSocket` the socket of every context in the process, because libraries make contexts too.
+
 The installer of physical machines has a copy of this file, so it may import only the standard library.
 """
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -24,6 +27,60 @@ from typing import Any, Final
 
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not name."""
+
+
+class TlsSocket(ssl.SSLSocket):
+    """A socket whose failure does not break the other TLS connections of its thread.
+
+    OpenSSL keeps one queue of errors for each thread. From 3.4 on it puts a failed send there, such as EPIPE, and Python
+    leaves that behind (CPython's issue 148594). Then each read that has to wait raises this error, on any connection.
+    Python does empty the queue when it raises an `SSLError`. A read and a handshake can send too.
+    """
+
+    def read(self, len: int = 1024, buffer: Any = None) -> Any:
+        try:
+            return super().read(len, buffer)
+        except OSError as error:
+            _forget(error)
+            raise
+
+    def send(self, data: Any, flags: int = 0) -> int:
+        try:
+            return super().send(data, flags)
+        except OSError as error:
+            _forget(error)
+            raise
+
+    def write(self, data: Any) -> int:
+        try:
+            return super().write(data)
+        except OSError as error:
+            _forget(error)
+            raise
+
+    def do_handshake(self, block: bool = False) -> None:
+        try:
+            super().do_handshake(block)
+        except OSError as error:
+            _forget(error)
+            raise
+
+    def unwrap(self) -> socket.socket:
+        try:
+            return super().unwrap()
+        except OSError as error:
+            _forget(error)
+            raise
+
+
+ssl.SSLContext.sslsocket_class = TlsSocket
+
+
+def _forget(error: OSError) -> None:
+    """Remove an error of the system from this thread's queue in OpenSSL."""
+    if not isinstance(error, ssl.SSLError):
+        # Python has no call for that, but it empties the queue for each new connection.
+        unchecked_context().wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO())
 
 
 class ChangingContext(ssl.SSLContext):

@@ -27,6 +27,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NoReturn, TypeAlias
 
 from ringstead.settings.node_list import NodeList
+from ringstead_common.tls import TlsSocket
 from ringstead_common.waiting import pause
 
 LOOK_S: Final = 2.0
@@ -92,7 +93,7 @@ class ConnectionWatch:
                 super().do_handshake()
                 watch.add(self)
 
-        class WatchedSocket(ssl.SSLSocket):
+        class WatchedSocket(TlsSocket):
             def do_handshake(self, block: bool = False) -> None:
                 super().do_handshake(block)
                 watch.add(self)

@@ -1,7 +1,8 @@
 """Whom each kind of TLS context trusts. Private authorities work on every Python, and are still checked."""
 
+import socket
 import ssl
-from contextlib import nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 
 import pytest
@@ -116,3 +117,55 @@ def test_a_text_has_a_certificate_only_if_openssl_reads_one(tmp_path):
     assert tls.has_certificate(Node(tmp_path).pem)
     assert not tls.has_certificate("")
     assert not tls.has_certificate("-----BEGIN CERTIFICATE-----")
+
+
+@contextmanager
+def connected_sockets(node: Node):
+    """Yield the client's and the server's end of a TLS connection. Neither blocks."""
+    near, far = socket.socketpair()
+    near.setblocking(False)
+    far.setblocking(False)
+    client = ssl.create_default_context(cafile=node.ca_file)  # as a library makes it
+    server = tls.node_server_context(node.file)
+    with (
+        client.wrap_socket(near, server_hostname="node", do_handshake_on_connect=False) as near,
+        server.wrap_socket(far, server_side=True, do_handshake_on_connect=False) as far,
+    ):
+        yield near, far
+
+
+def shake_hands(near: ssl.SSLSocket, far: ssl.SSLSocket) -> None:
+    for end in (near, far, near, far):
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+
+
+SENDING_CALLS = {
+    "sendall": lambda end: end.sendall(b"x"),
+    "write": lambda end: end.write(b"x"),
+    "recv": lambda end: end.recv(1),  # it answers the end of the stream with an alert
+    "recv_into": lambda end: end.recv_into(bytearray(1)),
+    "unwrap": lambda end: end.unwrap(),
+    "do_handshake": lambda end: end.do_handshake(),
+}
+
+
+@pytest.mark.parametrize("call", SENDING_CALLS)
+def test_a_broken_socket_leaves_the_other_connections_of_its_thread_alone(tmp_path, call):
+    node = Node(tmp_path)
+    with connected_sockets(node) as (healthy, its_peer), connected_sockets(node) as (broken, lost_peer):
+        in_memory = handshake(tls.node_client_context(node.ca_file), tls.node_server_context(node.file), "node")
+        shake_hands(healthy, its_peer)
+        if call == "do_handshake":
+            with pytest.raises(ssl.SSLWantReadError):
+                broken.do_handshake()
+        else:
+            shake_hands(broken, lost_peer)
+        lost_peer.shutdown(socket.SHUT_RDWR)
+        with suppress(OSError):  # what is raised depends on OpenSSL's version
+            SENDING_CALLS[call](broken)
+        for connection in (healthy, in_memory):
+            with pytest.raises(ssl.SSLWantReadError):
+                connection.read(1)
+        its_peer.sendall(b"y")
+        assert healthy.recv(1) == b"y"
