@@ -118,7 +118,7 @@ def _bounds(subnet: SubnetRecord) -> list[tuple[int, int]]:
 
 def version_of(subnet: SubnetRecord) -> int:
     """The IP version: 4 or 6."""
-    return ip_network(subnet.cidr).version
+    return 6 if ":" in subnet.cidr else 4
 
 
 def mac_of_port(port_id: str) -> str:

@@ -218,13 +218,22 @@ def checked_groups(
     connection: Connection, project: str, names: Iterable[str], networks: Iterable[NetworkRecord]
 ) -> tuple[str, ...]:
     """The ids of security groups, if a server on these networks can have them all. Unenforceable, NoSuchRecord."""
-    ids = tuple(dict.fromkeys(find_group(connection, name, project).id for name in names))
+    groups = (find_group(connection, name, project) for name in names)
+    ids = ids_for_port(connection, groups, networks)
+    check_groups(connection, ids)
+    return ids
+
+
+def ids_for_port(
+    connection: Connection, groups: Iterable[SecurityGroupRecord], networks: Iterable[NetworkRecord]
+) -> tuple[str, ...]:
+    """Return the groups' ids like `checked_groups`, for a caller that checks the port against XCP-ng's limits itself."""
+    ids = tuple(dict.fromkeys(group.id for group in groups))
     if ids and all(network.protection is not Protection.SECURITY_GROUPS for network in networks):
         raise Unenforceable(
             "security groups need a NIC on a network that was created with --protection security-groups"
         )
     check_group_count(connection, ids)
-    check_groups(connection, ids)
     return ids
 
 

@@ -120,8 +120,11 @@ def port_obstacle(connection: Connection, port: PortRecord, *, in_server: bool =
 
 def groups_obstacle(connection: Connection, group_ids: Iterable[str]) -> str:
     """Why one NIC on XCP-ng cannot have the rules of all these groups; empty if it can."""
+    places = {group_id: place for place, group_id in enumerate(group_ids)}
+    rules = store.find_by(connection, RuleRecord, "group_id", places)
+    rules.sort(key=lambda rule: (places[rule.group_id], rule.id))
     try:
-        check_enforceable(rule for each in group_ids for rule in store.all_of(connection, RuleRecord, group_id=each))
+        check_enforceable(rules)
     except Unenforceable as error:
         return str(error)
     return ""

@@ -138,8 +138,7 @@ def change(connection: Connection, kind: type[R], record_id: str | int, **change
 def remove(connection: Connection, kind: type[R], record_id: str | int) -> bool:
     """Delete a row; whether there was one."""
     note_use(connection, kind, record_id)
-    table = TABLES[kind]
-    return bool(connection.execute(delete(table).where(table.c.id == record_id)).rowcount)
+    return bool(statements.write(connection, _delete(TABLES[kind]), {"record_id": record_id}))
 
 
 def find(connection: Connection, kind: type[R], record_id: str | int, *, lock: bool = False) -> R | None:
@@ -286,6 +285,11 @@ def _insert(table: Table) -> Executable:
 @cache
 def _update(table: Table) -> Executable:
     return update(table).where(table.c.id == bindparam("record_id"))
+
+
+@cache
+def _delete(table: Table) -> Executable:
+    return delete(table).where(table.c.id == bindparam("record_id"))
 
 
 @cache

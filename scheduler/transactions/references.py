@@ -283,11 +283,9 @@ def find_security_group(connection: Connection, name: str, project: str) -> Secu
     shown = (
         store.all_of(connection, SecurityGroupRecord, project=project, display_name=name) if name.isprintable() else []
     )
-    named = [
-        each for each in store.matching(connection, SecurityGroupRecord, name, project) if name in (each.id, each.name)
-    ]
-    if not (name and shown) or any(each.id == name for each in named):
+    if not (name and shown) or store.filtered(connection, SecurityGroupRecord, id=name, project=project):
         return owned(connection, SecurityGroupRecord, name, project)
+    named = store.filtered(connection, SecurityGroupRecord, name=name, project=project)
     if len(found := [*named, *shown]) > 1:
         ids = ", ".join(each.id for each in found)
         raise store.AmbiguousName(f"several security groups are called {short(name)!r}; use the id: {ids}")

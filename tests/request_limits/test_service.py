@@ -23,12 +23,15 @@ from ringstead.api.core.rights import may
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.servers.labels import Labels
+from scheduler.networks.rules import NewRule
+from scheduler.records.network.networks import Protection
 from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests.base import Request
 from scheduler.requests.guests import SetKeyPair
 from scheduler.requests.network_batches import CreatePorts
 from scheduler.requests.networks import ListNetworks
 from scheduler.requests.ports import CreatePort
+from scheduler.requests.security_groups import AddRule, CreateSecurityGroup
 from scheduler.requests.servers import ListServers
 from scheduler.service.request_limits import ALL_ITEMS_MAX, CHARACTERS_MAX, ITEMS_MAX, check_limits
 from scheduler.service.service import Caller, CloudService
@@ -256,6 +259,23 @@ async def test_no_field_of_any_request_holds_the_loop(tmp_path, monkeypatch, sto
                     await try_field(site, stopwatch, builder, kind, path, hint)
     stopwatch.check()
     assert sum(not cost.outcome for cost in stopwatch.costs) > 200, "too few requests get past their first checks"
+
+
+@pytest.mark.slow
+async def test_the_largest_batch_of_ports_in_different_groups(tmp_path, stopwatch):
+    """The test above repeats one group. Here each has a rule of its own."""
+    async with running_site(tmp_path, may) as site:
+        await add_network(site, "net", "bob", 2, protection=Protection.SECURITY_GROUPS)
+        groups = [await site.ask(CreateSecurityGroup(f"g{at}", "bob")) for at in range(ALL_ITEMS_MAX // COPIES - 2)]
+        for port, group in enumerate(groups, 1):
+            await site.ask(AddRule(group.id, "bob", NewRule(ports=(port, port))))
+        for field in ("id", "name"):
+            wanted = CreatePort("", "bob", "net", security_groups=tuple(getattr(each, field) for each in groups))
+            batch = CreatePorts("bob", (dataclasses.replace(wanted, no_addresses=True),) * COPIES)
+            with stopwatch.case(f"groups by {field}"):
+                made = await site.service.ask(BOB, batch)
+            assert [port.group_ids for port in made] == [tuple(each.id for each in groups)] * COPIES
+    stopwatch.check()
 
 
 @pytest.mark.parametrize(

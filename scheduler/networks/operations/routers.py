@@ -105,8 +105,10 @@ def address_gateways(connection: Connection, subnet: SubnetRecord) -> None:
     fit keeps waiting: a project's choice of addresses must not block the operator.
     """
     network, version = store.get(connection, NetworkRecord, subnet.network_id), version_of(subnet)
+    if not network.external:
+        return
     versions = [version_of(each) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
-    for router in store.all_of(connection, RouterRecord, network_id=network.id) if network.external else ():
+    for router in store.all_of(connection, RouterRecord, network_id=network.id):
         layout = read_own_layout(connection, router.id)
         port, inside = layout.outside(router.id), layout.inside(router.id)
         if port is None or port.ipv4 or (port.fixed and (version == 6 or versions.count(4) > 1)):

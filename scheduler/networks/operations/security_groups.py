@@ -90,10 +90,20 @@ def members(connection: Connection, group: SecurityGroupRecord) -> list[PortReco
 
 
 def servers_in(connection: Connection, group_id: str) -> set[str]:
-    """Return the ids of the servers with a port in a group. It reads two columns, because a project has many ports."""
-    project, columns = store.get(connection, SecurityGroupRecord, group_id).project, store.TABLES[PortRecord].c
+    """Return the ids of the servers with a port in a group."""
+    project = store.get(connection, SecurityGroupRecord, group_id).project
+    return servers_by_group(connection, project).get(group_id, set())
+
+
+def servers_by_group(connection: Connection, project: str) -> dict[str, set[str]]:
+    """Return `servers_in` for each of a project's groups that has ports. It reads two columns, because ports are many."""
+    columns = store.TABLES[PortRecord].c
     rows = connection.execute(select(columns.server_id, columns.group_ids).where(columns.project == project))
-    return {server_id for server_id, group_ids in rows if group_id in group_ids}
+    servers: dict[str, set[str]] = {}
+    for server_id, group_ids in rows:
+        for group_id in group_ids:
+            servers.setdefault(group_id, set()).add(server_id)
+    return servers
 
 
 def referring_servers(connection: Connection, group_ids: Iterable[str]) -> set[str]:

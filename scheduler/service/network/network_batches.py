@@ -22,7 +22,7 @@ from scheduler.requests.network_batches import (
     CreateSubnets,
 )
 from scheduler.service.network.networks import created_network, created_subnet, prepare_network, prepare_project_network
-from scheduler.service.network.ports import record_port
+from scheduler.service.network.ports import record_ports
 from scheduler.service.network.security_groups import RULE_ENFORCED, RULE_OF_GROUP, record_security_group
 from scheduler.service.network.subnets import apply_subnets, record_subnet
 from scheduler.service.repeats import Chosen, applied, each_id, repeatable
@@ -77,7 +77,7 @@ async def create_ports(request: CreatePorts, context: Context) -> tuple[PortReco
     _admit(context, request.wanted)
     if sum(len(each.addresses) for each in request.wanted) > BATCH_ADDRESSES_MAX:
         raise RequestError(f"one request asks for at most {BATCH_ADDRESSES_MAX} addresses; send several")
-    return await _together(context, [partial(record_port, each, context) for each in request.wanted])
+    return await context.request(partial(record_ports, request.wanted, context))
 
 
 @handles(CreateSecurityGroups)

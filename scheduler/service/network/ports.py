@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 
 from sqlalchemy import Connection
 
@@ -29,6 +29,7 @@ from scheduler.records.network.networks import (
     PortRecord,
     Protection,
     RouterRecord,
+    SecurityGroupRecord,
 )
 from scheduler.records.types import ServerRecord
 from scheduler.requests.ports import CreatePort, DeletePort, ListPorts, UpdatePort
@@ -37,6 +38,9 @@ from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
 from scheduler.transactions import references
 from scheduler.transactions.operations import InUse, TransactionContext
+
+_FindGroup = Callable[[str, str], SecurityGroupRecord]
+"""Finds a security group by its name or id, and its project."""
 
 
 def _details(connection: Connection, records: Sequence[PortRecord]) -> tuple[PortDetails, ...]:
@@ -122,13 +126,23 @@ async def _with_hosts(
 @handles(CreatePort)
 @repeatable(PortRecord)
 async def create_port(request: CreatePort, context: Context) -> PortRecord:
-    return await context.request(partial(record_port, request, context))
+    [port] = await context.request(partial(record_ports, [request], context))
+    return port
 
 
-def record_port(request: CreatePort, context: Context, transaction: TransactionContext) -> PortRecord:
-    """The part that belongs in a transaction."""
+def record_ports(
+    requests: Sequence[CreatePort], context: Context, transaction: TransactionContext
+) -> tuple[PortRecord, ...]:
+    """Record new ports. A security group that several of them name is looked up once."""
+    ports.lock(transaction.connection)
+    find_group = cache(partial(ports.find_group, transaction.connection))
+    return tuple(_record_port(each, context, transaction, find_group) for each in requests)
+
+
+def _record_port(
+    request: CreatePort, context: Context, transaction: TransactionContext, find_group: _FindGroup
+) -> PortRecord:
     connection = transaction.connection
-    ports.lock(connection)
     network = _network_for(request, context, connection)
     if request.mac and network.project != request.project:  # a machine that Ringstead does not know could have it
         context.require_operator("choose a MAC address on another project's network")
@@ -143,7 +157,7 @@ def record_port(request: CreatePort, context: Context, transaction: TransactionC
     if request.addresses or not request.no_addresses:
         ports.assign(connection, network, port.id, request.addresses)
     wanted = _Settings(names, request.protected, request.address_pairs, request.qos_policy)
-    port = _configure(context, connection, port, network, wanted)
+    port = _configure(context, connection, port, network, wanted, find_group)
     port = admin_state.switch_port(connection, port, network, request.up)
     port = _with_device(connection, port, request.device_id, request.device_owner)
     return annotate(connection, changed(connection, port, name=check_text("name", request.name)), request.notes)
@@ -172,7 +186,8 @@ async def update_port(request: UpdatePort, context: Context) -> PortRecord:
             touch(transaction, port)
         wanted = _Settings(request.security_groups, request.protected, request.address_pairs, request.qos_policy)
         if wanted != _Settings():
-            old, port = port, _configure(context, connection, port, network, wanted)
+            old = port
+            port = _configure(context, connection, old, network, wanted, partial(ports.find_group, connection))
             left_or_joined = {*old.group_ids} ^ {*port.group_ids}
             groups = left_or_joined if old.address_pairs == port.address_pairs else {*old.group_ids, *port.group_ids}
             concerned = {port.server_id} | security_groups.referring_servers(connection, groups)
@@ -200,7 +215,12 @@ class _Settings:
 
 
 def _configure(
-    context: Context, connection: Connection, old: PortRecord, network: NetworkRecord, wanted: _Settings
+    context: Context,
+    connection: Connection,
+    old: PortRecord,
+    network: NetworkRecord,
+    wanted: _Settings,
+    find_group: _FindGroup,
 ) -> PortRecord:
     if (wanted.address_pairs or wanted.qos_policy) and store.count_of(connection, BalancerRecord, id=old.server_id):
         raise Unenforceable("a load balancer's port has no address pairs or QoS policy: give them to its members")
@@ -212,10 +232,11 @@ def _configure(
             )
         return old
     names, pairs, policy = wanted.security_groups, wanted.address_pairs, wanted.qos_policy
+    groups = [find_group(name, old.project) for name in names or ()]
     new = changed(
         connection,
         old,
-        group_ids=None if names is None else ports.checked_groups(connection, old.project, names, [network]),
+        group_ids=None if names is None else ports.ids_for_port(connection, groups, [network]),
         port_security=port_security.security_of(network, wanted.protected),
         address_pairs=None if pairs is None else port_security.parse_pairs(old, pairs),
         qos_policy_id=None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -40,11 +40,10 @@ def _rule(connection: Connection, rule: RuleRecord, stateful: bool) -> RuleDetai
     return RuleDetails(rule, "" if remote is None else displayed(remote), stateful)
 
 
-def _details(connection: Connection, group: SecurityGroupRecord, with_servers: bool = True) -> SecurityGroupDetails:
+def _details(connection: Connection, group: SecurityGroupRecord, server_ids: Iterable[str]) -> SecurityGroupDetails:
     rules = store.all_of(connection, RuleRecord, group_id=group.id)
     rules.sort(key=lambda rule: (rule.direction.value, rule.protocol, rule.port_min, rule.ip_version))
-    ids = security_groups.servers_in(connection, group.id) if with_servers else ()
-    servers = (store.find(connection, ServerRecord, each) for each in ids)
+    servers = (store.find(connection, ServerRecord, each) for each in server_ids)
     names = sorted(server.name for server in servers if server is not None)
     stateful = xcp_limits.pool_kinds(connection).is_libvirt_only
     return SecurityGroupDetails(
@@ -118,9 +117,10 @@ async def list_security_groups(request: ListSecurityGroups, context: Context) ->
         keys = (("rule", request.rule),) if request.rule else request.keys
         found = candidates(connection, SecurityGroupRecord, request.project, request.id, keys)
         groups = [each for each in found if request.project in ("", each.project)]
-        return tuple(
-            _details(connection, each, request.with_servers) for each in context.visible("security-group", groups)
-        )
+        shown = list(context.visible("security-group", groups))
+        projects = {each.project for each in shown} if request.with_servers else ()
+        servers = {project: security_groups.servers_by_group(connection, project) for project in projects}
+        return tuple(_details(connection, each, servers.get(each.project, {}).get(each.id, ())) for each in shown)
 
     return await context.read(read)
 
@@ -130,7 +130,7 @@ async def show_security_group(request: ShowSecurityGroup, context: Context) -> S
     def read(connection: Connection) -> SecurityGroupDetails:
         group = references.owned(connection, SecurityGroupRecord, request.name, context.searched(request.project))
         context.require("security-group", group.name, group.project)
-        return _details(connection, group)
+        return _details(connection, group, security_groups.servers_in(connection, group.id))
 
     return await context.read(read)
 
