@@ -37,7 +37,7 @@ class TlsSocket(ssl.SSLSocket):
     Python does empty the queue when it raises an `SSLError`. A read and a handshake can send too.
     """
 
-    def read(self, len: int = 1024, buffer: Any = None) -> Any:
+    def read(self, len: int = 1024, buffer: Any = None) -> Any:  # noqa: A002 (the base class names it)
         try:
             return super().read(len, buffer)
         except OSError as error:

@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
+import ringstead_common.tls  # noqa: F401 (botocore's connections need its TlsSocket)
 from ringstead.errors import RingsteadError, UsageError
 from ringstead_common.text import NotText, text_of
 from ringstead_common.waiting import backoff_s
