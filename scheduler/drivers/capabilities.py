@@ -94,10 +94,11 @@ class Consistency(Enum):
 class InstantVerbs(Protocol):
     """What a driver's `BackupVerbs` may offer in addition."""
 
-    async def snapshot_together(self, snapshots: Sequence[tuple[str, str, str]]) -> Consistency:
+    async def snapshot_together(self, snapshots: Sequence[tuple[str, str, str]], *, freeze: bool = True) -> Consistency:
         """Snapshot one disk, or several of one server, at one instant, with its file systems frozen if the guest permits.
 
         Each is given as the arguments of `Hypervisor.snapshot_disk`. A repetition takes them all anew.
+        Without `freeze`, the guest is not asked to freeze, except on a host of release 0.4 or earlier.
         """
         ...
 

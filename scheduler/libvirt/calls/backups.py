@@ -34,6 +34,7 @@ class SnapshotTogether(Call[Consistency]):
     """
 
     snapshots: tuple[WantedSnapshot, ...]
+    freeze: bool = True
 
 
 @dataclass(frozen=True)

@@ -58,7 +58,7 @@ async def snapshot_together(host: Host, call: SnapshotTogether, channel: Channel
             pairs.append(await _pair(host, wanted, locked))
         try:
             with host.giving_way(locked.attached_to):
-                return await _capture(host, pairs)
+                return await _capture(host, pairs, freeze=call.freeze)
         except (HypervisorError, OSError):
             for _, snapshot in pairs:
                 with trio.move_on_after(UNDO_S_MAX, shield=True):
@@ -79,13 +79,13 @@ async def _pair(host: Host, wanted: WantedSnapshot, locked: Disk) -> tuple[Disk,
     return disk, snapshot_record(disk, wanted.snapshot_id, wanted.name)
 
 
-async def _capture(host: Host, pairs: list[tuple[Disk, Disk]]) -> Consistency:
+async def _capture(host: Host, pairs: list[tuple[Disk, Disk]], *, freeze: bool) -> Consistency:
     vm = host.vms.find(pairs[0][0].attached_to)
     if vm is None:
         for disk, snapshot in pairs:
             await host.storage(disk.sr).snapshot(disk, snapshot, None)
         consistency = Consistency.UNUSED
-    elif await capture(host, vm, pairs):
+    elif await capture(host, vm, pairs, freeze=freeze):
         consistency = Consistency.FROZEN
     elif await host.domain(vm) is None and not await host.is_suspended(vm):
         consistency = Consistency.UNUSED

@@ -45,10 +45,10 @@ def _note(host: Host, server_id: str) -> Path:
 
 
 @asynccontextmanager
-async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[bool]:
+async def quiesced(host: Host, vm: Vm, *, pause: bool = False, freeze: bool = True) -> AsyncIterator[bool]:
     """Freeze the guest's file systems during the block, and yield whether they are frozen.
 
-    Without a guest agent, or if that fails, they are not.
+    Without `freeze`, without a guest agent, or if that fails, they are not.
 
     With `pause`, the guest does not run meanwhile. The caller holds the server's lock.
     """
@@ -58,7 +58,7 @@ async def quiesced(host: Host, vm: Vm, *, pause: bool = False) -> AsyncIterator[
             await host.libvirt.pause(domain)  # or it may be resumed at any moment
         yield False
         return
-    freeze = await host.libvirt.call(has_agent, domain)
+    freeze = freeze and await host.libvirt.call(has_agent, domain)
     if not freeze and not pause:
         yield False
         return

@@ -85,7 +85,7 @@ async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Dis
         return await host.disk(call.sr, call.snapshot_id)
 
 
-async def capture(host: Host, vm: Vm, pairs: Sequence[tuple[Disk, Disk]]) -> bool:
+async def capture(host: Host, vm: Vm, pairs: Sequence[tuple[Disk, Disk]], *, freeze: bool = True) -> bool:
     """Snapshot these disks at one instant, and return whether the guest's file systems were frozen.
 
     QEMU switches those in directories together; for others the guest is paused, once their copies have caught up.
@@ -104,7 +104,7 @@ async def capture(host: Host, vm: Vm, pairs: Sequence[tuple[Disk, Disk]]) -> boo
             else:
                 others.append(await stack.enter_async_context(prepared(storage, disk, snapshot, running)))
         if tops or others:
-            async with quiesced(host, vm, pause=len(others) + bool(tops) > 1) as is_frozen:
+            async with quiesced(host, vm, pause=len(others) + bool(tops) > 1, freeze=freeze) as is_frozen:
                 await live.switch(tops)
                 for take in others:
                     await take()

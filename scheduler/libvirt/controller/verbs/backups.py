@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -33,6 +33,17 @@ from scheduler.records.types import Firmware
 LIBVIRT: Final = "libvirt"
 
 
+def regridded(indexes: Iterable[int], from_bytes: int, to_bytes: int, size_bytes: int) -> list[int]:
+    """Return the blocks of `to_bytes` that overlap these ascending blocks of `from_bytes`, up to the disk's end."""
+    found: list[int] = []
+    for index in indexes:
+        start, end = index * from_bytes, min((index + 1) * from_bytes, size_bytes)
+        if start < end:
+            first = max(start // to_bytes, found[-1] + 1 if found else 0)
+            found.extend(range(first, -(-end // to_bytes)))
+    return found
+
+
 class Backups:
     kind = LIBVIRT
 
@@ -44,15 +55,15 @@ class Backups:
         disk = await self._hosts.disk(disk_id)
         return await self._hosts.call(self._hosts.host_of_disk(disk), TrackChanges(disk.sr, disk_id))
 
-    async def snapshot_together(self, snapshots: Sequence[tuple[str, str, str]]) -> Consistency:
+    async def snapshot_together(self, snapshots: Sequence[tuple[str, str, str]], *, freeze: bool = True) -> Consistency:
         disks = [await self._hosts.disk(disk_id) for disk_id, _, _ in snapshots]
         wanted = tuple(WantedSnapshot(disk.sr, *each) for disk, each in zip(disks, snapshots, strict=True))
-        return await self._hosts.call(self._hosts.host_of_disk(disks[0]), SnapshotTogether(wanted))
+        return await self._hosts.call(self._hosts.host_of_disk(disks[0]), SnapshotTogether(wanted, freeze))
 
     async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
-        assert block_bytes == BLOCK_BYTES
         snapshot = await self._hosts.disk(newer)
-        return await self._hosts.call(self._hosts.host_of_disk(snapshot), ChangedBlocks(snapshot.sr, older, newer))
+        found = await self._hosts.call(self._hosts.host_of_disk(snapshot), ChangedBlocks(snapshot.sr, older, newer))
+        return regridded(found, BLOCK_BYTES, block_bytes, snapshot.size_bytes)
 
     @asynccontextmanager
     async def open_snapshot(self, snapshot_id: str) -> AsyncIterator[ReadAt]:
