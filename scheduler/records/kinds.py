@@ -550,6 +550,10 @@ KINDS: Final = (
         Stored("scheduler.records.volume.backup_notes.BackupNotesRecord", "backup_notes", part_of=("id backups",)),
     ),
     RecordKind(
+        "size of backups",
+        Stored("scheduler.records.volume.backups.BackupUsageRecord", "backup_usage", indexed="project"),
+    ),
+    RecordKind(
         "console token",
         Stored(
             "scheduler.records.compute.console_tokens.ConsoleTokenRecord",

@@ -11,6 +11,7 @@ from scheduler.records.applications.databases import DatabaseRecord, RepositoryR
 from scheduler.records.applications.stacks import DeletedStackRecord
 from scheduler.records.network.networks import SecurityGroupRecord
 from scheduler.records.types import TaskRecord
+from scheduler.records.volume.backups import BackupUsageRecord
 from scheduler.requests.projects import ClearProject
 from scheduler.service.compute.flavors import withdraw_flavors
 from scheduler.service.image.image_members import forget_member
@@ -25,7 +26,8 @@ async def clear_project(request: ClearProject, context: Context) -> None:
 
 
 def _clear(request: ClearProject, connection: Connection) -> None:
-    kinds = [kind for kind in store.NOUNS if kind is not TaskRecord and "project" in store.TABLES[kind].c]
+    owned = (kind for kind in store.NOUNS if "project" in store.TABLES[kind].c)
+    kinds = [kind for kind in owned if kind not in (TaskRecord, BackupUsageRecord)]
     counts = {kind: store.count_of(connection, kind, project=request.project) for kind in kinds}
     defaults = store.count_of(connection, SecurityGroupRecord, project=request.project, name="default")
     counts[SecurityGroupRecord] -= defaults
@@ -42,6 +44,8 @@ def _clear(request: ClearProject, connection: Connection) -> None:
     forget_project(connection, request.project)
     withdraw_flavors(connection, request.project)
     forget_member(connection, request.project)
+    for usage in store.all_of(connection, BackupUsageRecord, project=request.project):
+        store.remove(connection, BackupUsageRecord, usage.id)
     for deleted in store.all_of(connection, DeletedStackRecord, owner=request.project):
         forget(connection, deleted.id)
     if defaults:

@@ -87,6 +87,19 @@ class BackupRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupUsageRecord:
+    """The bytes that the backups of a server or volume take in the object store, without replicas. `id` is the source's.
+
+    counted_s   when the store was last listed for it; 0 if that is still to be done
+    """
+
+    id: str
+    project: str
+    stored_bytes: int = 0
+    counted_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
 class ScheduleRecord:
     """What is backed up how often, and for how long it is kept.
 

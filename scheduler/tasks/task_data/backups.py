@@ -36,6 +36,8 @@ class NewBackupData(BackupData, BackupProgress):
     full: bool
     snapshot: str = field(default="", metadata=OMIT_DEFAULT)
     """The volume's snapshot that a `snapshot-backup` reads."""
+    freeze: bool = field(default=True, metadata=OMIT_DEFAULT)
+    """Whether the guest is asked to freeze its file systems for the snapshots."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
