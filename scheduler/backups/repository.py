@@ -1,70 +1,46 @@
-"""The backups of one server or volume in the object store.
+"""The backups of one server or volume in the object store, in both formats.
 
-Problem: a nightly backup must cost what changed, any backup must be deletable, and locked objects cannot be rewritten.
+    manifests/SOURCE/BACKUP      see `scheduler.backups.manifest`
+    data/SOURCE/BACKUP/TAG       format 2: patches and pages (docs/decisions/backups-are-trees-of-patches.md)
+    blocks/SOURCE/SHA256         format 1: a Zstandard frame (docs/decisions/backups-are-lists-of-blocks.md)
+    pins/SOURCE/BACKUP/HOLDER    empty
 
-Idea: a disk is cut into blocks, each stored once under its SHA-256, compressed. A manifest lists all blocks of a backup, so
-none depends on another (docs/decisions/backups-are-lists-of-blocks.md).
-
-    blocks/SOURCE/SHA256      a Zstandard frame
-    manifests/SOURCE/BACKUP   see `scheduler.backups.manifest`
+Format 1 is written only until `ringstead upgrade finish`. `scheduler.backups.transfer` writes format 2.
 
 Invariants:
-- Every block that is read is checked against its name.
-- A manifest is written after its blocks and deleted before them.
-- A backup reuses only blocks that a good backup names. Any other may be half-way through a deletion, and is written anew.
-- `collect_garbage` deletes a block only after its caller has confirmed that no backup of the source has begun meanwhile.
+- Every block that is read is checked against its digest.
+- A manifest is written after its data and deleted before it.
+- A backup reuses only data that another backup names. Any other may be half-way through a deletion, and is written anew.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Protocol, TypeAlias, TypeVar
 
 import trio
 
-from scheduler.backups.manifest import BlockMap, Damaged, Manifest, decode, encode
-from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks, VhdImage
+from scheduler.backups import locks
+from scheduler.backups.errors import Damaged, Missing
+from scheduler.backups.manifest import BlockMap, Manifest, decode, encode, key_id_of, manifest_name
+from scheduler.backups.parallel import BLOCKS_AT_ONCE as BLOCKS_AT_ONCE
+from scheduler.backups.parallel import R as R
+from scheduler.backups.parallel import T as T
+from scheduler.backups.parallel import batches as batches
+from scheduler.backups.parallel import for_each
+from scheduler.backups.parallel import gather as gather
+from scheduler.backups.sealing import PLAIN, BackupKey
+from scheduler.backups.store import BackupStore as BackupStore
+from scheduler.backups.store import Confirm
+from scheduler.backups.stored_disks import BackupImage, DiskOrigin, ListedDisk, StoredDisk, TreeDisk
+from scheduler.backups.tree import Ref, data_prefix
+from scheduler.backups.tree_reader import Census, TreeReader, store_loader
+from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks
 from scheduler.drivers.hypervisor import Progress
 from scheduler.formats.zstd import zstd
-
-T = TypeVar("T")
-R = TypeVar("R")
-Confirm: TypeAlias = Callable[[], Awaitable[None]]
-"""Raises if the caller may no longer delete."""
-
-BLOCKS_AT_ONCE: Final = 8
-"""Hides the store's latency, and bounds the memory of a transfer."""
-
-
-class BackupStore(Protocol):
-    """Objects by name. Every method raises TryAgain while the store cannot answer for certain."""
-
-    async def put(self, name: str, data: bytes) -> None:
-        """Store it durably. No deletion that began earlier removes it."""
-        ...
-
-    async def get(self, name: str, *, certain: bool = True) -> bytes | None:
-        """Return an object's content, or None if there is no such object.
-
-        Unless `certain`, any replica may answer, though the object may be deleted.
-        """
-        ...
-
-    async def lock(self, name: str, until_s: float) -> None:
-        """Keep anybody from deleting an object before `until_s`. This never shortens a lock."""
-        ...
-
-    async def delete(self, name: str, confirm: Confirm | None = None) -> bool:
-        """Whether it is gone: False if it is locked. Deletes only what was stored before `confirm` returned."""
-        ...
-
-    async def names(self, prefix: str) -> list[str]:
-        """All names that begin with `prefix`."""
-        ...
 
 
 @dataclass
@@ -75,12 +51,141 @@ class Written:
 
 
 class Repository:
-    """Reads and writes the blocks and manifests of one server or volume."""
+    """Reads and writes the data and manifests of one server or volume. Methods raise TryAgain and MissingKey."""
 
     def __init__(self, store: BackupStore, source_id: str) -> None:
-        self._store = store
-        self._blocks = f"blocks/{source_id}/"
-        self._manifests = f"manifests/{source_id}/"
+        self.store = store
+        self.source_id = source_id
+        self.block_prefix = f"blocks/{source_id}/"
+        self.manifest_prefix = manifest_name(source_id, "")
+        self._pin_prefix = f"pins/{source_id}/"
+
+    # ------------------------------------------------------------------------------------------------------- manifests
+
+    async def write_manifest(self, manifest: Manifest) -> int:
+        """Store a backup's manifest, and return its size. From then on the backup exists."""
+        data = await trio.to_thread.run_sync(encode, manifest, await self._key(manifest.key_id))
+        await self.store.put(self.manifest_prefix + manifest.record.id, data)
+        return len(data)
+
+    async def has_manifest(self, backup_id: str) -> bool:
+        """Whether the backup exists, whole or not."""
+        return await self.store.get(self.manifest_prefix + backup_id) is not None
+
+    async def read_manifest(self, backup_id: str, *, certain: bool = True) -> Manifest:
+        """Fetch and decode a backup's manifest. Raises Damaged. A restore needs no `certain` answer."""
+        manifest, _ = await self.read_sized_manifest(backup_id, certain=certain)
+        return manifest
+
+    async def read_sized_manifest(self, backup_id: str, *, certain: bool = True) -> tuple[Manifest, int]:
+        """Return a manifest like `read_manifest`, and the bytes that it takes in the store."""
+        data = await self.store.get(self.manifest_prefix + backup_id, certain=certain)
+        if data is None:
+            raise Missing(f"the manifest of backup {backup_id} is missing")
+        key = await self._key(await trio.to_thread.run_sync(key_id_of, data))
+        return await trio.to_thread.run_sync(decode, data, backup_id, self.source_id, key), len(data)
+
+    async def delete_manifest(self, backup_id: str) -> bool:
+        """Whether it is gone: False if it is locked."""
+        return await self.store.delete(self.manifest_prefix + backup_id)
+
+    async def _key(self, key_id: str) -> BackupKey:
+        return PLAIN if key_id in ("", PLAIN.id) else await self.store.key(key_id)
+
+    # --------------------------------------------------------------------------------------------------------- reading
+
+    async def tree_reader(self, manifest: Manifest, *, certain: bool) -> TreeReader:
+        """Return a reader with the key of a manifest of format 2."""
+        return TreeReader(self.source_id, store_loader(self.store, await self._key(manifest.key_id), certain=certain))
+
+    async def disk(self, manifest: Manifest, disk_index: int, *, certain: bool = False) -> StoredDisk:
+        """Open a disk of a backup. Unless `certain`, any replica will do, since each block is checked."""
+        size_bytes = manifest.record.disks[disk_index].size_bytes
+        if manifest.has_trees:
+            return TreeDisk(await self.tree_reader(manifest, certain=certain), manifest.trees[disk_index], size_bytes)
+        return ListedDisk(manifest.blocks[disk_index], size_bytes, partial(self._read_block, certain=certain))
+
+    async def open_disk(self, backup_id: str, disk_index: int, *, certain: bool = False) -> StoredDisk:
+        """Read a backup's manifest, and open one of its disks like `disk`. Raises Damaged."""
+        return await self.disk(await self.read_manifest(backup_id, certain=certain), disk_index, certain=certain)
+
+    async def read(self, manifest: Manifest, disk_index: int, offset: int, length: int) -> bytes:
+        """Read a range of a disk from any replica. Beyond its end are zeros. Raises Damaged."""
+        disk = await self.disk(manifest, disk_index)
+        first, start = divmod(offset, BLOCK_BYTES)
+        last = (offset + length - 1) // BLOCK_BYTES
+        blocks = [await disk.block(index) for index in range(first, last + 1)]
+        return b"".join(blocks)[start : start + length]
+
+    def image(self, manifest: Manifest, disk_index: int) -> BackupImage:
+        """A disk as a pool imports it. Reading it raises Damaged."""
+        count = manifest.trees[disk_index].block_count if manifest.has_trees else len(manifest.blocks[disk_index])
+        origin = DiskOrigin(self.source_id, manifest.record.id, disk_index)
+        size_bytes = manifest.record.disks[disk_index].size_bytes
+        return BackupImage(origin, size_bytes, count, partial(self.disk, manifest, disk_index))
+
+    async def census(self) -> Callable[[Manifest], Awaitable[int]]:
+        """List the source's data, and return what counts the objects that a backup lacks of it. That raises Damaged."""
+        digests = await self.stored_digests()
+        census = Census(set(await self.store.names(data_prefix(self.source_id))))
+
+        async def missing_count(manifest: Manifest) -> int:
+            if not manifest.has_trees:
+                return len(manifest.digests() - digests)
+            reader = await self.tree_reader(manifest, certain=True)
+            return sum([await census.missing_count(reader, disk) for disk in manifest.trees])
+
+        return missing_count
+
+    # -------------------------------------------------------------------------------------------------- locks and pins
+
+    async def lock(self, manifest: Manifest, base: Manifest | None) -> None:
+        """Lock a backup as its manifest says, leaving out blocks that a `base` of format 1 has locked for long enough."""
+        until_s = manifest.record.blocks_locked_until_s
+        if manifest.has_trees:
+            await self.lock_trees(manifest, covered=0)
+        else:
+            digests = manifest.digests()
+            if base is not None and base.record.blocks_locked_until_s >= until_s:
+                digests -= base.digests()
+            for batch in batches(await _ordered(digests)):
+                await gather(lambda digest: self.store.lock(self.block_prefix + digest.hex(), until_s), batch)
+        await self.lock_manifest(manifest)
+
+    async def lock_manifest(self, manifest: Manifest) -> None:
+        await self.store.lock(self.manifest_prefix + manifest.record.id, manifest.record.locked_until_s)
+
+    async def lock_trees(self, manifest: Manifest, *, covered: int) -> None:
+        """Lock the key, and the objects above the number `covered`, as `Manifest.locks` says. Raises Damaged."""
+        reader = await self.tree_reader(manifest, certain=True)
+        await self.store.lock_key(manifest.key_id, locks.locked_until_s(manifest.locks, 0))
+        for disk in manifest.trees:
+            await for_each(partial(self.lock_object, manifest), reader.refs(disk, lambda ref: ref.number > covered))
+
+    async def lock_object(self, manifest: Manifest, ref: Ref) -> None:
+        """Lock one object as `Manifest.locks` says, if that covers it. Raises Missing."""
+        if until_s := locks.locked_until_s(manifest.locks, ref.number):
+            await self.store.lock(ref.name(self.source_id), until_s)
+
+    async def pin(self, backup_id: str, holder: str) -> None:
+        """Keep a backup's manifest and data, even after its deletion. Call it from a task that names the backup."""
+        await self.store.put(f"{self._pin_prefix}{backup_id}/{holder}", b"")
+
+    async def unpin(self, backup_id: str, holder: str) -> None:
+        """Remove a pin, if it is there."""
+        await self.store.delete(f"{self._pin_prefix}{backup_id}/{holder}")
+
+    async def pinned(self) -> set[str]:
+        """Return the ids of the backups that have a pin."""
+        return {name.split("/")[2] for name in await self.store.names(self._pin_prefix)}
+
+    async def collect_garbage(self, recorded: Iterable[str], confirm: Confirm | None = None) -> bool:
+        """Delete the data that no manifest names; False if locks keep some. See `Collector.sweep`."""
+        from scheduler.backups.collector import Collector  # which imports this module
+
+        return (await Collector(self, set(recorded), confirm).sweep()).is_clean
+
+    # -------------------------------------------------------------------------------------------- blocks of format 1
 
     async def write_disk(
         self, blocks: Blocks, onto: BlockMap, known: set[bytes], progress: Progress, *, reusable: Collection[bytes] = ()
@@ -101,7 +206,7 @@ class Repository:
                 known.add(digest)
                 if not (digest in reusable and await self._is_whole(digest)):
                     packed = await trio.to_thread.run_sync(zstd.compress, data)
-                    await self._store.put(self._blocks + digest.hex(), packed)
+                    await self.store.put(self.block_prefix + digest.hex(), packed)
                     written.stored_bytes += len(packed)
 
         batch: list[tuple[int, bytes]] = []
@@ -128,15 +233,15 @@ class Repository:
         """
 
         async def take(digest: bytes) -> None:
-            name = self._blocks + digest.hex()
-            packed = await self._store.get(name) or b""
+            name = self.block_prefix + digest.hex()
+            packed = await self.store.get(name) or b""
             try:
                 await trio.to_thread.run_sync(unpack_block, packed, digest)
                 if digest in reusable:
                     return
             except Damaged:
                 packed = await fetch(digest)
-            await self._store.put(name, packed)
+            await self.store.put(name, packed)
             await self._read_block(digest)
 
         for number, batch in enumerate(batches(await _ordered(digests))):
@@ -151,9 +256,9 @@ class Repository:
         return True
 
     async def _read_block(self, digest: bytes, *, certain: bool = True) -> bytes:
-        packed = await self._store.get(self._blocks + digest.hex(), certain=certain)
+        packed = await self.store.get(self.block_prefix + digest.hex(), certain=certain)
         if packed is None:
-            raise Damaged(f"block {digest.hex()[:16]} of the backup is missing")
+            raise Missing(f"block {digest.hex()[:16]} of the backup is missing")
         return await trio.to_thread.run_sync(unpack_block, packed, digest)
 
     async def verify(self, digests: Collection[bytes], progress: Progress) -> None:
@@ -162,79 +267,10 @@ class Repository:
             progress(number * BLOCKS_AT_ONCE / len(digests))
             await gather(self._read_block, batch)
 
-    async def read(self, manifest: Manifest, disk_index: int, offset: int, length: int) -> bytes:
-        """Read a range of a disk from any replica. Blocks that the manifest does not list are zeros. Raises Damaged."""
-        first, start = divmod(offset, BLOCK_BYTES)
-        last = (offset + length - 1) // BLOCK_BYTES
-        blocks = []
-        for index in range(first, last + 1):
-            digest = manifest.blocks[disk_index].get(index)
-            blocks.append(ZEROS if digest is None else await self._read_block(digest, certain=False))
-        return b"".join(blocks)[start : start + length]
-
-    def image(self, manifest: Manifest, disk_index: int) -> VhdImage:
-        """A disk as a pool imports it. Reading it raises Damaged. Any replica will do, since each block is checked."""
-        digests = manifest.blocks[disk_index]
-        indexes = sorted(digests)
-
-        async def blocks() -> Blocks:
-            for batch in batches(indexes):
-                found = await gather(partial(self._read_block, certain=False), [digests[index] for index in batch])
-                for block in zip(batch, found, strict=True):
-                    yield block
-
-        return VhdImage(manifest.record.disks[disk_index].size_bytes, indexes, blocks)
-
-    async def write_manifest(self, manifest: Manifest) -> None:
-        """Store a backup's manifest. From then on the backup exists."""
-        await self._store.put(self._manifests + manifest.record.id, await trio.to_thread.run_sync(encode, manifest))
-
-    async def has_manifest(self, backup_id: str) -> bool:
-        """Whether the backup exists, whole or not."""
-        return await self._store.get(self._manifests + backup_id) is not None
-
     async def stored_digests(self) -> set[bytes]:
         """The digests of all blocks that are listed. None is read."""
-        return {bytes.fromhex(name.removeprefix(self._blocks)) for name in await self._store.names(self._blocks)}
-
-    async def read_manifest(self, backup_id: str, *, certain: bool = True) -> Manifest:
-        """Fetch and decode a backup's manifest. Raises Damaged. A restore needs no `certain` answer."""
-        data = await self._store.get(self._manifests + backup_id, certain=certain)
-        if data is None:
-            raise Damaged(f"the manifest of backup {backup_id} is missing")
-        return await trio.to_thread.run_sync(decode, data, backup_id)
-
-    async def lock(self, manifest: Manifest, base: Manifest | None) -> None:
-        """Lock a backup as its record says, leaving out blocks that `base` has locked for long enough."""
-        until_s, digests = manifest.record.blocks_locked_until_s, manifest.digests()
-        if base is not None and base.record.blocks_locked_until_s >= until_s:
-            digests -= base.digests()
-        for batch in batches(await _ordered(digests)):
-            await gather(lambda digest: self._store.lock(self._blocks + digest.hex(), until_s), batch)
-        await self._store.lock(self._manifests + manifest.record.id, manifest.record.locked_until_s)
-
-    async def delete_manifest(self, backup_id: str) -> bool:
-        """Whether it is gone: False if it is locked."""
-        return await self._store.delete(self._manifests + backup_id)
-
-    async def collect_garbage(self, recorded: Iterable[str], confirm: Confirm | None = None) -> bool:
-        """Delete the blocks that no manifest names; False if locks keep some.
-
-        Manifests that are not among the `recorded` backups count too: the database may be older than the store. Raises
-        Damaged, before deleting anything, if a manifest cannot be read.
-        """
-        listed = {name.removeprefix(self._manifests) for name in await self._store.names(self._manifests)}
-        unused = dict.fromkeys(await self._store.names(self._blocks))
-
-        def keep(manifest: Manifest) -> None:
-            for digest in manifest.digests():
-                unused.pop(self._blocks + digest.hex(), None)
-
-        for backup_id in sorted(listed.union(recorded)):
-            await trio.to_thread.run_sync(keep, await self.read_manifest(backup_id))
-        delete = partial(self._store.delete, confirm=confirm)
-        gone = [await gather(delete, batch) for batch in batches(sorted(unused))]
-        return all(map(all, gone))
+        names = await self.store.names(self.block_prefix)
+        return {bytes.fromhex(name.removeprefix(self.block_prefix)) for name in names}
 
 
 async def stored_backups(store: BackupStore) -> list[tuple[str, str]]:
@@ -279,27 +315,3 @@ async def _ordered(digests: Collection[bytes]) -> list[bytes]:
         return [digest for part in parts for digest in sorted(part)]
 
     return await trio.to_thread.run_sync(work)
-
-
-def batches(items: Sequence[T]) -> Iterable[Sequence[T]]:
-    """Split the items into batches of the size that a transfer works on at once."""
-    return (items[start : start + BLOCKS_AT_ONCE] for start in range(0, len(items), BLOCKS_AT_ONCE))
-
-
-async def gather(work: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
-    """The results in order. The first error is raised as itself, not in a group, once all have ended."""
-    results: dict[int, R] = {}
-    errors: list[Exception] = []
-
-    async def run(position: int) -> None:
-        try:
-            results[position] = await work(items[position])
-        except Exception as error:
-            errors.append(error)
-
-    async with trio.open_nursery() as nursery:
-        for position in range(len(items)):
-            nursery.start_soon(run, position)
-    if errors:
-        raise errors[0]
-    return [results[position] for position in range(len(items))]

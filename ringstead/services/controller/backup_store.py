@@ -36,6 +36,8 @@ from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.policies.policy import Storage
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
+from scheduler.backups.errors import Missing, MissingKey
+from scheduler.backups.sealing import PLAIN, BackupKey
 from scheduler.drivers.hypervisor import Refused, TryAgain
 from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest
@@ -93,7 +95,10 @@ class StoreBackups:
             return {**info.metadata, object_lock.RETENTION: object_lock.pack_retention(retention)}
 
         async with self._object(name) as target:
-            _certain(await self._store.change_held(target, None, extended))
+            try:
+                _certain(await self._store.change_held(target, None, extended))
+            except NoSuchObject:
+                raise Missing(f"object {name} of the backup is missing") from None
 
     async def delete(self, name: str, confirm: Callable[[], Awaitable[None]] | None = None) -> bool:
         """See `BackupStore.delete`. All versions go: a repeated write leaves two."""
@@ -112,7 +117,10 @@ class StoreBackups:
                 return True
 
     async def names(self, prefix: str) -> list[str]:
-        found: list[str] = []
+        return list(await self.sizes(prefix))
+
+    async def sizes(self, prefix: str) -> dict[str, int]:
+        found: dict[str, int] = {}
         marker = b""
         async with self._object(prefix) as target:
             while True:
@@ -121,10 +129,21 @@ class StoreBackups:
                 )
                 if page.container.consistency.degraded:
                     raise Unavailable("too few devices answer for a complete listing")
-                found += [item.name.decode() for item in page.items if isinstance(item, ListedObject)]
+                found |= {item.name.decode(): item.size_bytes for item in page.items if isinstance(item, ListedObject)}
                 if not page.truncated:
                     return found
                 marker = page.next_marker
+
+    async def current_key(self) -> BackupKey:
+        return PLAIN
+
+    async def key(self, key_id: str) -> BackupKey:
+        if key_id != PLAIN.id:
+            raise MissingKey(f"this cluster lacks the backup key {key_id}")
+        return PLAIN
+
+    async def lock_key(self, key_id: str, until_s: float) -> None:
+        """See `BackupStore.lock_key`. The public key is not stored."""
 
 
 def _certain(info: ObjectInfo) -> ObjectInfo:

@@ -1,25 +1,23 @@
 """Actions that make, verify, test and delete backups.
 
-A backup goes through `snapshot`, `export`, `seal` and `tidy`. Export stores the blocks, reads them back, and only then
-writes the manifest: a backup that exists has been verified. A backup whose manifest exists keeps its snapshots and its
-content, also if the database has gone back to an earlier stage. Changed block tracking only saves reading: whatever goes
-wrong with it, the whole disk is read instead.
+A backup goes through `snapshot`, `export`, `seal` and `tidy`. Export stores the data, reads it back, and only then
+writes the manifest. A backup whose manifest exists keeps its snapshots and its content, also if the database has gone back
+to an earlier stage.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Any, Final
 
 from sqlalchemy import Connection
 
 from old_imports import renamed_in
-from scheduler.backups import policy
 from scheduler.backups.manifest import BlockMap, Damaged, Manifest
-from scheduler.backups.repository import Repository, Written, block_map
-from scheduler.backups.vhd import BLOCK_BYTES, Blocks, exported
+from scheduler.backups.repository import block_map
+from scheduler.backups.vhd import exported
 from scheduler.drivers.boot_settings import require_whole
 from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import (
@@ -27,21 +25,25 @@ from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
     Hypervisor,
-    HypervisorError,
     NextSr,
     PoolInventory,
-    Progress,
     Refused,
     TryAgain,
 )
 from scheduler.drivers.replication import RING_SR
-from scheduler.lifecycle.backups import boot_test, description
-from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
+from scheduler.lifecycle.backups import boot_test, damage, description, usage
+from scheduler.lifecycle.backups.export import export_trees, read_disk_id
+from scheduler.lifecycle.backups.list_export import COPY_SHARE as COPY_SHARE
+from scheduler.lifecycle.backups.list_export import export_lists, newest_manifest
+from scheduler.lifecycle.backups.operations import Source, repository_of, scratch_id, snapshot_id
+from scheduler.lifecycle.backups.pruning import PRUNE_AGAIN_S as PRUNE_AGAIN_S
+from scheduler.lifecycle.backups.pruning import prune_backups as prune_backups
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
+from scheduler.lifecycle.backups.transfers import assert_restored
+from scheduler.lifecycle.backups.transfers import part_of as part_of
 from scheduler.pools.storage_choice import saved_type
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, TaskData, VolumeRecord
-from scheduler.records.volume.backup_notes import BackupNotesRecord
 from scheduler.records.volume.backups import ROOT, BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.tasks import tasks
 from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
@@ -49,9 +51,6 @@ from scheduler.tasks.task_data.backups import BackupData, BackupProgress, NewBac
 from scheduler.tasks.task_kinds import TaskKind
 from scheduler.tasks.tools import Change, Job, Outcome
 
-COPY_SHARE: Final = 0.7
-"""A share of an export's progress; the rest is verification."""
-PRUNE_AGAIN_S: Final = 3600.0
 FAILURES_KEPT: Final = 3
 """Records of a schedule's failed backups of one source."""
 _TEST_NOTE: Final = "test restore: "
@@ -63,11 +62,6 @@ _CONSISTENCY_NOTES: Final = {
 
 def _change(backup_id: str, **values: Any) -> Change:
     return lambda connection: store.change(connection, BackupRecord, backup_id, **values)
-
-
-def part_of(progress: Progress, index: int, count: int) -> Progress:
-    """The progress of one of several equal parts."""
-    return lambda done: progress((index + done) / count)
 
 
 # ---------------------------------------------------------------------------------------------------------------- making
@@ -98,8 +92,13 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     if (instant := instant_verbs(hypervisor)) is None:
         for each in wanted:
             await hypervisor.snapshot_disk(*each)
-    elif note := _CONSISTENCY_NOTES.get(await instant.snapshot_together(wanted)):
-        notes.append(note)
+    else:
+        freeze = job.data(NewBackupData).freeze
+        consistency = await instant.snapshot_together(wanted, freeze=freeze)
+        if freeze and consistency in _CONSISTENCY_NOTES:
+            notes.append(_CONSISTENCY_NOTES[consistency])
+        elif consistency is Consistency.NOT_FROZEN:
+            notes.append("file systems were not frozen: a frequent schedule does that once a day")
     if isinstance(source, ServerRecord):  # after the disks, so that a TPM has every key that they depend on
         described["boot"] = await verbs.boot_settings(source.id)
         require_whole(described["boot"])
@@ -117,10 +116,6 @@ async def find_snapshot_for_backup(job: Job) -> Outcome:
             found = replace(backup.disks[0], size_bytes=disk.size_bytes, uuid=disk.uuid)
             return Outcome(data=BackupProgress(untracked=(0,)), changes=[_change(backup.id, contents=[asdict(found)])])
     raise Gone(f"the pool does not have the snapshot of backup {backup.name}")
-
-
-def _read_disk_id(job: Job, backup: BackupRecord, index: int) -> str:
-    return job.data(NewBackupData).snapshot or snapshot_id(backup.id, index)
 
 
 def _idle_source(connection: Connection, backup: BackupRecord) -> tuple[Source, list[VolumeRecord]]:
@@ -158,20 +153,29 @@ def _disks_of(
 
 
 async def export_backup(job: Job) -> Outcome:
-    """Store and verify the blocks, then write the manifest."""
+    """Store and verify the data, then write the manifest."""
     backup = await read_backup(job)
     repository = repository_of(job.tools, backup)
+    faults: dict[str, str] = {}
+    has_base = False
     if await repository.has_manifest(backup.id):
-        manifest, has_base = await repository.read_manifest(backup.id), False
-        await repository.verify(manifest.digests(), job.progress)
+        manifest = await repository.read_manifest(backup.id)
+        await damage.verify(job.tools, manifest, job.progress)
     else:
+        key = await repository.store.current_key()
         before = await _instant_of(job, backup)
-        manifest, has_base = await _export(job, backup)
+        if key.is_secret or job.tools.has_format_5():
+            result = await export_trees(job, backup, key)
+            manifest, faults = result.manifest, result.faults
+        else:
+            manifest, has_base = await export_lists(job, backup)
         if await _instant_of(job, backup) != before:
             raise TryAgain(f"the snapshots of backup {backup.name} were taken anew while they were read")
+    await job.tools.database.transact(job.fenced)
     await repository.write_manifest(manifest)  # one that was found may be on a single replica
     note = manifest.record.note
-    return Outcome(data=BackupProgress(described={}, has_base=has_base, notices=(note,) if note else ()))
+    progress = BackupProgress(described={}, has_base=has_base, notices=(note,) if note else ())
+    return Outcome(data=progress, changes=[partial(damage.mark_damaged, faults)])
 
 
 async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
@@ -181,122 +185,29 @@ async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
     """
     if instant_verbs(job.tools.pools.hypervisor(job.task.data.pool)) is None:
         return set()
-    ids = {_read_disk_id(job, backup, index) for index in range(len(backup.disks))}
+    ids = {read_disk_id(job, backup, index) for index in range(len(backup.disks))}
     inventory = await job.tools.pools.poll(job.task.data.pool, fresh=True)
     if len(uuids := {disk.uuid for disk in inventory.disks if disk.disk_id in ids}) < len(ids):
         raise TryAgain(f"a snapshot of backup {backup.name} is missing")
     return uuids
 
 
-async def _export(job: Job, backup: BackupRecord) -> tuple[Manifest, bool]:
-    """The manifest, and whether it was built on the newest backup."""
-    newest = await _newest_manifest(job, backup)
-    if newest is not None and not job.data(NewBackupData).full:
-        with suppress(Damaged):  # a block that it shares with older backups is bad: storing it again repairs those too
-            return await _Export(job, backup, newest).run(), True
-    return await _Export(job, backup, None, newest.digests() if newest else ()).run(), False
-
-
-async def _newest_manifest(job: Job, backup: BackupRecord) -> Manifest | None:
-    others = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=backup.source_id))
-    for newest in policy.good(others, job.tools.now_s())[:1]:
-        with suppress(Damaged):
-            return await repository_of(job.tools, backup).read_manifest(newest.id)
-    return None
-
-
-class _Export:
-    """One attempt to store a backup's snapshots. Blocks of `base` count as stored, `reusable` ones once they are read."""
-
-    def __init__(self, job: Job, backup: BackupRecord, base: Manifest | None, reusable: Collection[bytes] = ()) -> None:
-        self._job = job
-        self._backup = backup
-        self._base = base
-        self._reusable = reusable
-        self._repository = repository_of(job.tools, backup)
-        self._hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
-        self._known = set() if base is None else base.digests()
-        self._notes = list(job.task.data.notices)
-        self._increments = 0
-
-    async def run(self) -> Manifest:
-        """Copy the backup's disks to the store, verify them, and return the manifest. Raises Damaged."""
-        job, backup, count = self._job, self._backup, len(self._backup.disks)
-        written = []
-        for index in range(count):
-            progress = part_of(lambda done: job.progress(done * COPY_SHARE), index, count)
-            written.append(await self._incremental(index, progress) or await self._whole(index, progress))
-        manifest = Manifest(backup, tuple(each.blocks for each in written), job.data(NewBackupData).described)
-        await self._repository.verify(
-            manifest.digests(), lambda done: job.progress(COPY_SHARE + done * (1 - COPY_SHARE))
-        )
-        lock_s = job.data(NewBackupData).lock_s
-        record = replace(
-            backup,
-            state=BackupState.AVAILABLE,
-            read_bytes=sum(each.read_bytes for each in written),
-            stored_bytes=sum(each.stored_bytes for each in written),
-            increments=self._increments,
-            verified_s=job.tools.now_s(),
-            locked_until_s=backup.created_s + lock_s if lock_s else 0.0,
-            blocks_locked_until_s=policy.blocks_locked_until_s(backup.created_s, lock_s) if lock_s else 0.0,
-            note="; ".join(dict.fromkeys(self._notes)),
-        )
-        return replace(manifest, record=record)
-
-    async def _whole(self, index: int, progress: Progress) -> Written:
-        async with exported(self._hypervisor, _read_disk_id(self._job, self._backup, index)) as vhd:
-            return await self._repository.write_disk(
-                vhd.blocks(), {}, self._known, lambda n: progress(n / len(vhd.offsets)), reusable=self._reusable
-            )
-
-    async def _incremental(self, index: int, progress: Progress) -> Written | None:
-        """Copy only the blocks of a disk that have changed since the base backup.
-
-        Return None if the changes are not known.
-        """
-        base, disk = self._base, self._backup.disks[index]
-        if (
-            base is None
-            or base.record.increments >= policy.INCREMENTS_MAX
-            or index in self._job.data(NewBackupData).untracked
-        ):
-            return None
-        earlier = {(each.uuid, each.size_bytes): position for position, each in enumerate(base.record.disks)}
-        if (position := earlier.get((disk.uuid, disk.size_bytes))) is None:
-            if any(each.disk_id == disk.disk_id for each in base.record.disks):
-                self._notes.append(f"disk {disk.name} was read whole: it was resized, replaced or moved")
-            return None
-        try:
-            written = await self._changes(index, snapshot_id(base.record.id, position), base.blocks[position], progress)
-        except HypervisorError as error:
-            self._notes.append(f"disk {disk.name} was read whole: {error}")
-            return None
-        self._increments = base.record.increments + 1
-        return written
-
-    async def _changes(self, index: int, older: str, onto: BlockMap, progress: Progress) -> Written:
-        verbs, snapshot = backup_verbs(self._hypervisor), snapshot_id(self._backup.id, index)
-        size_bytes = self._backup.disks[index].size_bytes
-        changed = await verbs.changed_blocks(older, snapshot, BLOCK_BYTES)
-        async with verbs.open_snapshot(snapshot) as read:
-
-            async def blocks() -> Blocks:
-                for block in changed:
-                    offset = block * BLOCK_BYTES
-                    yield block, (await read(offset, min(BLOCK_BYTES, size_bytes - offset))).ljust(BLOCK_BYTES, b"\0")
-
-            return await self._repository.write_disk(blocks(), onto, self._known, lambda n: progress(n / len(changed)))
-
-
 async def seal_backup(job: Job) -> Outcome:
     """Lock it if that was asked for, and record it as available."""
-    manifest = await read_manifest(job, certain=True)
+    backup = await read_backup(job)
+    repository = repository_of(job.tools, backup)
+    manifest, manifest_bytes = await repository.read_sized_manifest(backup.id)
     record = manifest.record
-    if record.locked_until_s:
-        base = await _newest_manifest(job, record) if job.data(NewBackupData).has_base else None
-        await repository_of(job.tools, record).lock(manifest, base)
-    return Outcome(changes=[_change(record.id, **asdict(record))])
+    if record.locked_until_s and manifest.has_trees:
+        await repository.lock_manifest(manifest)  # the export has locked the rest
+    elif record.locked_until_s:
+        base = await newest_manifest(job, record) if job.data(NewBackupData).has_base else None
+        await repository.lock(manifest, base)
+
+    def count(connection: Connection) -> None:
+        usage.add_stored(connection, record.source_id, record.project, record.stored_bytes + manifest_bytes)
+
+    return Outcome(changes=[_change(record.id, **asdict(record)), count])
 
 
 async def tidy_backup(job: Job) -> Outcome:
@@ -325,9 +236,12 @@ async def fail_backup(job: Job) -> Outcome:
 # -------------------------------------------------------------------------------------------------------------- checking
 
 
-def _damaged(job: Job, error: Damaged) -> Outcome:
-    change = _change(job.data(BackupData).backup, state=BackupState.DAMAGED, fault=str(error))
-    return Outcome(Event.IMPOSSIBLE, str(error), changes=[change])
+async def _damaged(job: Job, manifest: Manifest | None, error: Damaged) -> Outcome:
+    """Record that the task's backup is damaged, and so are those that share the block."""
+    changes = [_change(job.data(BackupData).backup, state=BackupState.DAMAGED, fault=str(error))]
+    if manifest is not None and isinstance(error, damage.DamagedDisk):
+        changes.append(partial(damage.mark_damaged, await damage.sharing_damage(job.tools, manifest, error.places)))
+    return Outcome(Event.IMPOSSIBLE, str(error), changes=changes)
 
 
 def _verified(job: Job, **more: Any) -> Outcome:
@@ -337,30 +251,32 @@ def _verified(job: Job, **more: Any) -> Outcome:
 
 async def verify_backup(job: Job) -> Outcome:
     """Read every block of the backup."""
+    manifest = None
     try:
         manifest = await read_manifest(job, certain=True)
-        await repository_of(job.tools, manifest.record).verify(manifest.digests(), job.progress)
+        await damage.verify(job.tools, manifest, job.progress)
     except Damaged as error:
-        return _damaged(job, error)
+        return await _damaged(job, manifest, error)
     return _verified(job)
 
 
 async def restore_for_test(job: Job) -> Outcome:
     """Restore the disks, read them back, and delete them. A server is booted in between, if a host has room for it."""
+    manifest, result = None, ""
     try:
-        manifest, result = await read_manifest(job, certain=True), ""
+        manifest = await read_manifest(job, certain=True)
         if manifest.record.source_kind is SourceKind.VOLUME:
             await _restore_disks(job, manifest)
         else:
             try:
-                result = await boot_test.boot(job, manifest, assert_content)
+                result = await boot_test.boot(job, manifest)
             except boot_test.NoPlace as error:
                 result = f"not booted: {error}"
                 await _restore_disks(job, manifest)
         # A restore reads from any replica, which proves nothing about a majority.
-        await repository_of(job.tools, manifest.record).verify(manifest.digests(), job.progress)
+        await damage.verify(job.tools, manifest, job.progress)
     except Damaged as error:
-        return _damaged(job, error)
+        return await _damaged(job, manifest, error)
     notices = (_TEST_NOTE + result,) if result else ()
     note = "; ".join(filter(None, (await _own_note(job), *notices)))
     outcome = _verified(job, tested_s=job.tools.now_s(), test_fault="", note=note)
@@ -378,8 +294,8 @@ async def _restore_disks(job: Job, manifest: Manifest) -> None:
         hypervisor = job.tools.pools.hypervisor(job.tools.pools.pool_of_sr(sr_id))
         image = repository_of(job.tools, manifest.record).image(manifest, index)
         spec = DiskSpec(scratch_id(job.task, index), f"test of {manifest.record.name}", disk.size_bytes, sr_id, image)
-        await hypervisor.create_disk(spec, part_of(job.progress, index, len(manifest.blocks)))
-        await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
+        await hypervisor.create_disk(spec, part_of(job.progress, index, len(manifest.record.disks)))
+        await assert_restored(job.tools, hypervisor, spec.disk_id, manifest, index)
         await hypervisor.delete_disk(spec.disk_id)
 
 
@@ -416,43 +332,6 @@ async def assert_content(hypervisor: Hypervisor, disk_id: str, expected: BlockMa
         found = await block_map(vhd.blocks())
     if found != expected:
         raise Refused(f"pool {hypervisor.name}: a disk does not hold what was written to it; check its storage")
-
-
-# -------------------------------------------------------------------------------------------------------------- deleting
-
-
-async def prune_backups(job: Job) -> Outcome:
-    """Delete the manifests of the backups that are marked, then the blocks that no other needs."""
-    source_id, later_s = job.data(PruneData).source, job.tools.now_s() + PRUNE_AGAIN_S
-    repository = Repository(backup_store(job.tools), source_id)
-    backups = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=source_id))
-    marked = [each for each in backups if each.state in (BackupState.DELETING, BackupState.DELETED)]
-    locked = [each for each in marked if not await repository.delete_manifest(each.id)]
-    notices, is_clean = [], False
-    try:
-        recorded = [each.id for each in (*policy.good(backups), *locked)]
-        is_clean = await repository.collect_garbage(recorded, lambda: job.tools.database.transact(job.fenced))
-    except Damaged as error:
-        notices.append(f"no space was freed: {error}; delete that backup")
-
-    def note(connection: Connection) -> None:
-        for each in marked:
-            if each not in locked:
-                store.remove(connection, BackupNotesRecord, each.id)
-            if each in locked:  # by the storage nodes' clocks, which decide
-                store.change(connection, BackupRecord, each.id, state=BackupState.AVAILABLE, locked_until_s=later_s)
-            elif is_clean or (each.state is BackupState.DELETED and each is not last):
-                store.remove(connection, BackupRecord, each.id)
-            else:
-                values = {"name": each.id, "blocks_locked_until_s": max(later_s, each.blocks_locked_until_s)}
-                store.change(connection, BackupRecord, each.id, state=BackupState.DELETED, **values)
-
-    last = max(
-        (each for each in marked if each not in locked), key=lambda each: each.blocks_locked_until_s, default=None
-    )
-    if locked:
-        return Outcome(Event.IMPOSSIBLE, f"the object store still locks backup {locked[0].name}", changes=[note])
-    return Outcome(data=TaskData(notices=tuple(notices)), changes=[note])
 
 
 KINDS: Final = (

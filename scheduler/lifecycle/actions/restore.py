@@ -29,13 +29,14 @@ from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, Hypervisor, NextSr, PowerAction, Refused
 from scheduler.errors import RequestError
-from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr, take_room_beside
+from scheduler.lifecycle.actions.backups import part_of, room_by_sr, take_room_beside
 from scheduler.lifecycle.actions.changes import Subject, configure_restored
 from scheduler.lifecycle.actions.server_power import TURN_POLL_S, start_again
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
+from scheduler.lifecycle.backups.transfers import assert_restored
 from scheduler.lifecycle.volumes.volume_limits import apply_limits
 from scheduler.lifecycle.volumes.volume_operations import delete_volume
 from scheduler.records import store
@@ -82,7 +83,7 @@ async def fill_disks(job: Job) -> Outcome:
             raise NextSr(f"the storage of {old.name} has no room for a second copy; restore to a new server or volume")
     for position, (index, spec) in enumerate(specs.items()):
         await hypervisor.create_disk(spec, part_of(job.progress, position, len(specs)))
-        await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
+        await assert_restored(job.tools, hypervisor, spec.disk_id, manifest, index)
     if not with_root:
         return Outcome(data=RestoreProgress(boot={}, fields={}))
     return Outcome(

@@ -10,16 +10,15 @@ Invariant: the server's id is temporary and its claim is taken first, so the pla
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 import structlog
 import trio
 
 from ringstead_common.waiting import Backoff
 from scheduler.backups import signs
-from scheduler.backups.manifest import BlockMap, Manifest
+from scheduler.backups.manifest import Manifest
 from scheduler.drivers.boot_settings import firmware_of, hardware_of, kind_of, kind_of_pool, restore_boot_settings
 from scheduler.drivers.capabilities import scratch_server_id, serial_verbs
 from scheduler.drivers.hypervisor import (
@@ -41,6 +40,7 @@ from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle.backups.description import saved_first_boot
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
+from scheduler.lifecycle.backups.transfers import assert_restored
 from scheduler.placement.claim import Claim
 from scheduler.placement.request import OFF_RING, Disk, Flavor, ServerRequest
 from scheduler.pools.links import MIB
@@ -55,9 +55,6 @@ SILENT_BOOT_S: Final = 120.0
 POLL_S_MAX: Final = 2.0
 SIGN: Final = "sign_of_life"
 """In `Manifest.server`. Backups of earlier releases lack it."""
-
-Compare: TypeAlias = Callable[[Hypervisor, str, BlockMap], Awaitable[None]]
-"""Raises unless the disk of that id holds these blocks."""
 
 log = structlog.get_logger("scheduler.backups")
 
@@ -79,11 +76,11 @@ async def _poll(hypervisor: Hypervisor, server_id: str) -> tuple[str, bytes]:
     return "" if guest is None else guest.tools, console
 
 
-async def boot(job: Job, manifest: Manifest, compare: Compare) -> str:
+async def boot(job: Job, manifest: Manifest) -> str:
     """Restore, compare and boot the server, and remove it. Returns what was seen. Raises Refused if it does not boot."""
     await remove(job, must=True)
     try:
-        result = await _boot(job, manifest, compare)
+        result = await _boot(job, manifest)
     except (NoValidHost, NextHost, NextSr) as error:
         await remove(job, must=True)
         raise NoPlace(" ".join(str(error).split())[:300]) from error
@@ -94,15 +91,15 @@ async def boot(job: Job, manifest: Manifest, compare: Compare) -> str:
     return result
 
 
-async def _boot(job: Job, manifest: Manifest, compare: Compare) -> str:
+async def _boot(job: Job, manifest: Manifest) -> str:
     pools, settings = job.tools.pools, manifest.server["boot"]
     claim = await _book(job, manifest)
     assert claim.host is not None
     host, spec = claim.host.host_id, _spec(job, manifest, claim)
     hypervisor = pools.hypervisor(pools.pool_of_host(host))
     await hypervisor.create_server(spec, host, job.progress)
-    for index, blocks in enumerate(manifest.blocks):
-        await compare(hypervisor, scratch_id(job.task, index), blocks)
+    for index in range(len(manifest.record.disks)):
+        await assert_restored(job.tools, hypervisor, scratch_id(job.task, index), manifest, index)
     await restore_boot_settings(hypervisor, spec.server_id, settings)
     await hypervisor.power(spec.server_id, PowerAction.START, host)
     is_expected = bool(manifest.server.get(SIGN)) and kind_of_pool(hypervisor) == kind_of(settings)

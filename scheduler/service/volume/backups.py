@@ -5,7 +5,7 @@ A request that names an `id` can be repeated, and is answered with the same back
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from sqlalchemy import Connection
@@ -13,6 +13,7 @@ from sqlalchemy import Connection
 from scheduler.answers.servers import ServerWork
 from scheduler.answers.storage import BackupWork, Protection, Scan, ScheduleDetails, VolumeWork
 from scheduler.backups import policy
+from scheduler.backups.manifest import Damaged, Manifest
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
@@ -133,18 +134,22 @@ async def scan_backups(request: ScanBackups, context: Context) -> Scan:
         await context.controller.request(lambda transaction: store.add(transaction.connection, backup))
         return backup
 
-    blocks: dict[str, set[bytes]] = {}
+    censuses: dict[str, Callable[[Manifest], Awaitable[int]]] = {}
     for source_id, backup_id in await stored_backups(objects):
         if backup_id in known:
             continue
         repository = Repository(objects, source_id)
-        if source_id not in blocks:
-            blocks = {source_id: await repository.stored_digests()}
+        if source_id not in censuses:
+            censuses = {source_id: await repository.census()}
         try:
             manifest = await repository.read_manifest(backup_id)
             backup = manifest.record
-            if missing := manifest.digests() - blocks[source_id]:
-                fault = f"{len(missing)} of its blocks are not in the object store"
+            try:
+                missing_count = await censuses[source_id](manifest)
+                fault = f"{missing_count} of its objects are not in the object store" if missing_count else ""
+            except Damaged as error:
+                fault = str(error)
+            if fault:
                 backup = replace(backup, state=BackupState.DAMAGED, fault=fault, verified_s=0.0)
             found.append(await record(backup))
         except SchedulerError as error:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager
 from typing import Any, Final
@@ -95,7 +96,7 @@ class Backups:
         )
 
     async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
-        assert block_bytes % _BITMAP_BYTE_BYTES == 0
+        """See `BackupVerbs.changed_blocks`. It looks only at whole bytes of the bitmap, which stand for 512 KiB."""
         context = self._context
         cache = await context.now()
         (first, _), (second, vdi) = context.disk(cache, older), context.disk(cache, newer)
@@ -103,12 +104,14 @@ class Backups:
             bitmap = base64.b64decode(str(await context.call("VDI.list_changed_blocks", first, second)))
         except ValueError:
             bitmap = b""
-        size_bytes, step = number(vdi, "virtual_size"), block_bytes // _BITMAP_BYTE_BYTES
+        size_bytes = number(vdi, "virtual_size")
         if len(bitmap) * _BITMAP_BYTE_BYTES < size_bytes:
             raise Refused(f"pool {context.name}: its list of changed blocks does not cover the disk")
-        return [
-            index for index in range(-(-size_bytes // block_bytes)) if any(bitmap[index * step : (index + 1) * step])
-        ]
+        changed: set[int] = set()
+        for found in re.finditer(rb"[^\0]+", bitmap):
+            end = min(found.end() * _BITMAP_BYTE_BYTES, size_bytes)
+            changed.update(range(found.start() * _BITMAP_BYTE_BYTES // block_bytes, -(-end // block_bytes)))
+        return sorted(changed)
 
     @asynccontextmanager
     async def open_snapshot(self, snapshot_id: str) -> AsyncIterator[ReadAt]:

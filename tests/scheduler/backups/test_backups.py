@@ -32,14 +32,14 @@ async def test_later_backups_hold_the_changes_and_need_no_earlier_one(site: Site
     await site.volume("data")
     site.write("data", 0)
     await site.backup("first", volume="data")
-    site.write("data", 0, ZEROS)
+    site.write("data", 0, ZEROS[:5000])
     content = site.write("data", 8 * MIB - 1, b"x")
     second = await site.backup("second", volume="data")
-    assert second.read_bytes == (2 if purpose else 3) * BLOCK_BYTES
+    assert second.read_bytes == (MIB if purpose else 3 * BLOCK_BYTES)
     assert 0 < second.stored_bytes < 1000
     assert ("network-param-add" in second.note) == (not purpose) == (not site.vdi("data")["cbt_enabled"])
     await site.do(backups.DeleteBackup("first", "demo"))
-    assert len(await site.objects.names("blocks/")) == 2
+    assert len(await site.objects.names("data/")) == 4  # two patches, a leaf and a branch
     await site.do(backups.RestoreNewVolume("second", "demo", "copy", zone="z2"))
     assert site.read("copy") == content
     await site.do(backups.DeleteBackup("second", "demo"))
@@ -161,19 +161,20 @@ async def test_lost_answers_are_survived(site: Site) -> None:
 
 
 async def test_damage_is_found_and_repaired(site: Site) -> None:
-    """A wrong block fails verification, a restore leaves its target alone, and the next backup stores the block again."""
+    """A wrong patch damages both backups that have it, a restore leaves its target alone, and the next backup repairs it."""
     site.serve_nbd()
     await site.volume("data")
     await site.backup("first", volume="data")
     await site.backup("second", volume="data")
-    (block,) = await site.objects.names("blocks/")
-    await site.objects.put(block, b"something else")
+    sizes = await site.objects.sizes("data/")
+    await site.objects.put(max(sizes, key=sizes.get), b"something else")
     assert "checksum" in (await site.attempt(backups.VerifyBackup("first", "demo"))).error
-    assert site.records(BackupRecord, name="first")[0].state is BackupState.DAMAGED
+    assert [each.state for each in site.records(BackupRecord)] == [BackupState.DAMAGED] * 2
     content = site.write("data", 0)
     assert "checksum" in (await site.attempt(backups.RestoreIntoVolume("second", "demo", "data"))).error
     assert site.read("data") == content
-    await site.backup("third", volume="data")
+    assert "stored again" in (await site.backup("third", volume="data")).note
+    await site.do(backups.VerifyBackup("second", "demo"))
     await site.do(backups.VerifyBackup("first", "demo", restore=True))
     assert len(site.records(BackupRecord, state=BackupState.AVAILABLE)) == 3
     assert await site.leftovers() == []
@@ -191,7 +192,7 @@ async def test_a_lock_holds_without_the_database(site: Site) -> None:
     with site.engine.begin() as connection:
         connection.execute(delete(BACKUPS).where(BACKUPS.c.name == "locked"))
     await site.do(backups.DeleteBackup("plain", "demo"))
-    assert [await site.objects.delete(name) for name in await site.objects.names("")] == [False, False]
+    assert [await site.objects.delete(name) for name in await site.objects.names("")] == [False] * 4
     assert [each.name for each in (await site.ask(backups.ScanBackups())).found] == ["locked"]
     await site.do(backups.RestoreNewVolume("locked", "demo", "copy"))
     assert site.read("copy") == content
@@ -245,7 +246,7 @@ async def test_a_tag_covers_later_servers(site: Site) -> None:
     await site.do(backups.DeleteBackup(made.name, "demo"))
     assert await site.ask(backups.ListBackups()) == ()
     assert [each.state for each in site.records(BackupRecord)] == [BackupState.DELETED]
-    assert [name.partition("/")[0] for name in await site.objects.names("")] == ["blocks"]
+    assert [name.partition("/")[0] for name in await site.objects.names("")] == ["data"] * 3
 
 
 async def test_a_backup_whose_data_is_gone_is_not_shown_as_verified(site: Site) -> None:
@@ -258,7 +259,7 @@ async def test_a_backup_whose_data_is_gone_is_not_shown_as_verified(site: Site) 
     assert found == [(BackupState.DAMAGED, False), (BackupState.AVAILABLE, True)]
     with site.engine.begin() as connection:
         connection.execute(delete(BACKUPS))
-    await site.objects.delete((await site.objects.names("blocks/"))[0])
+    await site.objects.delete((await site.objects.names("data/"))[0])
     (scanned,) = (await site.ask(backups.ScanBackups())).found
     assert (scanned.id, scanned.state) == (kept.id, BackupState.DAMAGED)
 

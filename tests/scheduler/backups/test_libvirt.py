@@ -14,7 +14,7 @@ from sqlalchemy import update
 from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.libvirt.nvram import Nvram
-from scheduler.lifecycle.actions.backups import _Export
+from scheduler.lifecycle.backups.export import _Export
 from scheduler.lifecycle.backups.operations import snapshot_id
 from scheduler.lifecycle.clones.request import NewClone
 from scheduler.lifecycle.servers.new_server import NewServer
@@ -135,10 +135,10 @@ async def test_snapshots_that_are_taken_anew_during_the_export_are_not_mixed(
     """A stalled attempt takes them after the first disk was read. The backup has both disks of the later instant."""
     await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, zone="z3"))
     await site.server("web", image="idle", zone="z3", volumes=["data"])
-    whole = _Export._whole
+    whole = _Export._store
 
     async def then_late_call(export: _Export, *given: Any) -> Any:
-        monkeypatch.setattr(_Export, "_whole", whole)
+        monkeypatch.setattr(_Export, "_store", whole)
         written, (backup,) = await whole(export, *given), site.records(BackupRecord)
         for position in (0, 1):
             write(site, hosts, "web", position, 3, 1)
@@ -146,7 +146,7 @@ async def test_snapshots_that_are_taken_anew_during_the_export_are_not_mixed(
         await pool_of(site).backups.snapshot_together(wanted)
         return written
 
-    monkeypatch.setattr(_Export, "_whole", then_late_call)
+    monkeypatch.setattr(_Export, "_store", then_late_call)
     await site.backup("night", server="web")
     await site.do(backups.RestoreNewServer("night", "demo", "twin", zone="z3", stopped=True))
     assert (await holds(site, "twin"), await holds(site, "twin-data")) == ({3: 1}, {3: 1})
