@@ -43,6 +43,9 @@ INSIDE: dict[str, frozenset[str]] = {
     "control_data": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
     "alerts": frozenset({"health", "control_data", "settings", "processes"}),
     "services": frozenset({"drives", "settings", "processes", "rings", "one_machine"}),
+    "services/backup_worker": frozenset(
+        {"settings", "processes", "rings", "one_machine", "node", "services", "services/controller"}
+    ),
     "services/controller": frozenset(
         {"alerts", "control_data", "settings", "processes", "rings", "one_machine", "api", "node", "health"}
     ),

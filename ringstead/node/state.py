@@ -262,6 +262,14 @@ class Node:
         sync_directory(link.parent)
 
 
+def backup_writer(directory: DataDirectory) -> int:
+    """Return the writer number of the backup worker on the node with this state folder. Raises ConfigError.
+
+    All of a node's numbers are taken, so it shares the node agent's. The two never write to the same container.
+    """
+    return _read_member(directory).writers[_WRITERS[AGENT]]
+
+
 def _read_member(directory: DataDirectory) -> Member:
     try:
         return Member.of(json.loads(directory.member_file.read_bytes()))

@@ -6,6 +6,7 @@ It runs on every host beside the guests, so it imports nothing of the object sto
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -17,14 +18,14 @@ from ringstead.drives.kernel import Kernel
 from ringstead.drives.sharing import key_places
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.control import control_path, serve_control
-from ringstead.processes.life import Stop
+from ringstead.processes.life import PARENT_VARIABLE, SETTINGS_VARIABLE, Stop
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import ComputeConfig, ProxyConfig
-from ringstead.settings.config_file import load
+from ringstead.settings.config_file import load, render
 from ringstead.settings.master_key_file import derived_masters_by_id, master_key_path, masters_by_id
 from ringstead.settings.wire_tls import client_context, server_context
 from scheduler.drivers.hypervisor import HypervisorError, Refused
-from scheduler.libvirt.agent.settings import AgentSettings
+from scheduler.libvirt.agent.settings import AgentSettings, WorkerCommand
 from scheduler.libvirt.calls.checks import KeyDrive
 from scheduler.libvirt.master_keys import LoadMasterKeys, MasterKeys, PartialKeys
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
@@ -55,7 +56,26 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         key_file=config.cluster_key_file.absolute(),
         find_key_drives=partial(find_key_drives, config, Kernel()),
         load_master_keys=master_key_loader(config),
+        backup_worker=_backup_worker_command(config),
     )
+
+
+def _backup_worker_command(config: ComputeConfig) -> WorkerCommand | None:
+    """Return how the agent starts its backup worker; None without a proxy, whose settings lead to the store."""
+    if not config.proxy_file.exists():
+        return None
+    return WorkerCommand(module_command("ringstead.services.backup_worker"), child_environment(config))
+
+
+def module_command(module: str) -> tuple[str, ...]:
+    """Return the command line that runs a module with this process's Python and search path."""
+    options = ("-I",) if sys.flags.isolated else ("-P",) if sys.flags.safe_path else ()
+    return sys.executable, *options, "-m", module
+
+
+def child_environment(config: ComputeConfig) -> dict[str, str]:
+    """Return the variables that give a child this process's settings, and end it with this process."""
+    return {SETTINGS_VARIABLE: render(config, defaults=False), PARENT_VARIABLE: str(os.getpid())}
 
 
 def master_key_loader(config: ComputeConfig) -> LoadMasterKeys:

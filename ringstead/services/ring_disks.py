@@ -10,7 +10,6 @@ SIGHUP ends it like SIGTERM, but sooner: a successor follows at once.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from typing import Final
 
@@ -20,10 +19,9 @@ from ringstead.errors import ConfigError
 from ringstead.processes.fork_server import loaded_program, program_files, stamps
 from ringstead.processes.held_socket import take_listener
 from ringstead.processes.host_notes import note_host
-from ringstead.processes.life import PARENT_VARIABLE, SETTINGS_VARIABLE, Stop
-from ringstead.services.compute import master_key_loader, serve_host
+from ringstead.processes.life import Stop
+from ringstead.services.compute import child_environment, master_key_loader, module_command, serve_host
 from ringstead.settings.config import ComputeConfig
-from ringstead.settings.config_file import render
 from ringstead.settings.wire_tls import TlsFiles
 from scheduler.libvirt.ring_disks.service import serve
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings, WorkerSettings
@@ -37,10 +35,9 @@ def _worker_settings(config: ComputeConfig) -> WorkerSettings | None:
     if not config.ring_busy_requests:
         return None
     program = {**stamps(program_files()), **loaded_program()}  # a forked process has imported some files long ago
-    options = ("-I",) if sys.flags.isolated else ("-P",) if sys.flags.safe_path else ()
     return WorkerSettings(
-        command=(sys.executable, *options, "-m", "ringstead.services.disk_worker"),
-        environment={SETTINGS_VARIABLE: render(config, defaults=False), PARENT_VARIABLE: str(os.getpid())},
+        command=module_command("ringstead.services.disk_worker"),
+        environment=child_environment(config),
         has_same_code=lambda: stamps(program) == program,
         count_max=max(_WORKERS_AT_LEAST, len(os.sched_getaffinity(0))),
         busy_per_s=config.ring_busy_requests,

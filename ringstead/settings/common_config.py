@@ -19,6 +19,8 @@ PROXY_WRITER_FIRST = 1
 PROXY_WRITER_LAST = 999
 BACKGROUND_WRITER_FIRST = 1000
 """Daemons: 1000..3583."""
+HOST_WRITER_FIRST = 3300
+"""The backup workers of a one-machine cluster's hosts count from here."""
 API_WRITER = 3400
 CONTROLLER_WRITER = 3500
 COMMAND_WRITER_FIRST = 3584

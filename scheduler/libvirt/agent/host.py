@@ -20,6 +20,7 @@ import trio
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable, WrongState
 from scheduler.drivers.stalls import Stall
 from scheduler.libvirt.agent.access import shared_group
+from scheduler.libvirt.agent.backup_worker import BackupWorker
 from scheduler.libvirt.agent.connection import Domain, Libvirt
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.identity import Identity
@@ -72,6 +73,7 @@ class Host:
         self.watch = Watch(self.changed)
         self.locks = Locks()
         self.imports = Feeds()
+        self.backup_worker = BackupWorker(self.name, settings.folder, access, settings.backup_worker)
         self.readers: Counter[tuple[str, str]] = Counter()
         """By SR and disk id: how many exports and copies read a disk."""
         self.unreleased: set[str] = set()

@@ -17,7 +17,7 @@ from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent import marks, ring, tpm
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.checks import host as checks
-from scheduler.libvirt.agent.disks import added_storage, copying, imports, merging, new_drive, volumes
+from scheduler.libvirt.agent.disks import added_storage, backup_data, copying, imports, merging, new_drive, volumes
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.relay import relay_plan
 from scheduler.libvirt.agent.reports import metrics, report
@@ -51,6 +51,7 @@ HANDLERS: Final[Handlers] = {
     **added_storage.HANDLERS,
     **adoption.HANDLERS,
     **attaching.HANDLERS,
+    **backup_data.HANDLERS,
     **backups.HANDLERS,
     **building.HANDLERS,
     **changes.HANDLERS,
@@ -102,6 +103,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     sealing.keep_sealing,
     lambda host: host.runs.keep(),
     lambda host: host.kept.run(),
+    lambda host: host.backup_worker.run(),
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 

@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from scheduler.libvirt.calls.checks import KeyDrive
 from scheduler.libvirt.master_keys import LoadMasterKeys, no_master_keys
+
+
+@dataclass(frozen=True)
+class WorkerCommand:
+    """How the agent starts its backup worker.
+
+    It adds two arguments: the descriptors of the listening socket, and of one to which the worker writes `READY`, or why
+    it cannot start.
+    """
+
+    arguments: tuple[str, ...]
+    environment: Mapping[str, str]
+    """In addition to the agent's."""
 
 
 @dataclass(frozen=True)
@@ -54,3 +67,5 @@ class AgentSettings:
     find_key_drives: Callable[[Sequence[Path]], tuple[KeyDrive, ...]] | None = None
     """Compares the drives of the key files with those of these folders and of the machine's devices. It blocks."""
     load_master_keys: LoadMasterKeys = no_master_keys
+    backup_worker: WorkerCommand | None = None
+    """None: the host has no settings for the object store, so backup data passes the controller."""

@@ -1,0 +1,1 @@
+"""The backup worker of the service `compute`. Only that service starts it."""

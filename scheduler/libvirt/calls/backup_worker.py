@@ -1,0 +1,31 @@
+"""Calls about a host's backup worker: the process that has the object store open. See `scheduler.libvirt.backup_worker`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from scheduler.libvirt.wire import UNIX, Call
+
+SOCKET: Final = "backup-worker.sock"
+"""In the host's folder. The agent keeps it open, and a connection starts the worker."""
+READY: Final = b"ready"
+NO_WORKER: Final = "NO_WORKER"
+"""The code of a Refused that means: this host has no settings for the object store, and so no worker."""
+
+
+def worker_address(host_folder: Path) -> str:
+    """Return the address at which the processes of a host call its worker."""
+    return f"{UNIX}{host_folder.absolute() / SOCKET}"
+
+
+@dataclass(frozen=True)
+class StartBackupWorker(Call[str]):
+    """Have the agent start its worker unless that runs, and answer with the address once it takes calls.
+
+    Raises Refused with the code NO_WORKER, and TryAgain if the worker does not start.
+    """
+
+    changes = False
+    cancellable = True
