@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Protocol, cast
 
+from scheduler.drivers.origins import FetchFacts
+
 RING: Final = "ring"
 """The name and the type of the storage whose disks have copies."""
 RING_SR: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, "ringstead:disks-on-the-ring"))
@@ -103,6 +105,8 @@ class Replication:
     """How many blocks got a checksum although no second copy confirmed them. A power cut during writes leaves a few."""
     encryption: DiskEncryption | None = None
     """None for a plain disk."""
+    fetch: FetchFacts | None = None
+    """Set while the copies lack some of the content, which an origin still has to provide."""
 
     @property
     def current(self) -> tuple[CopyFacts, ...]:

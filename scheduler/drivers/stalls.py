@@ -12,6 +12,7 @@ class StallReason(StrEnum):
     NO_MAJORITY = "no majority"
     NO_DISK_SERVICE = "disk service down"
     STORAGE_FULL = "storage full"
+    NO_ORIGIN = "backup not there"
     DISK_ERROR = "disk error"
     NO_STORAGE = "storage not there"
     CRASH_LOOP = "crashed repeatedly"

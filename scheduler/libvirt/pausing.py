@@ -29,6 +29,8 @@ class DiskAccess(StrEnum):
     NO_SERVICE = "no service"
     """This host's own disk service does not answer."""
     FULL = "full"
+    NO_ORIGIN = "no origin"
+    """A read waits for a block that the disk has not fetched from its backup yet."""
     HELD = "held"
 
 
@@ -39,7 +41,12 @@ class GuestAction(Enum):
     DESTROY = "destroy"
 
 
-PAUSE_AFTER_S: Final = {DiskAccess.NO_MAJORITY: 4.0, DiskAccess.FULL: 4.0, DiskAccess.NO_SERVICE: 30.0}
+PAUSE_AFTER_S: Final = {
+    DiskAccess.NO_MAJORITY: 4.0,
+    DiskAccess.FULL: 4.0,
+    DiskAccess.NO_ORIGIN: 4.0,
+    DiskAccess.NO_SERVICE: 30.0,
+}
 """The disk service needs 3 to 7 s more to notice a cut. Its own restart must not pause an idle guest."""
 
 

@@ -12,6 +12,7 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from scheduler.drivers.origins import Origin
 from scheduler.drivers.replication import RING_SR as RING_SR
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
@@ -63,6 +64,8 @@ class RingConfig:
     """The master key that is to wrap the disks' keys. Only with `checksums`, and only one that all hosts have."""
     encrypts: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
     """Whether every new disk gets a key. Until there is a `master_id`, none is created."""
+    pauses_fetches: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    """See `RingSettings.pauses_fetches`. Only with `checksums`."""
 
     @property
     def digest(self) -> str:
@@ -182,6 +185,16 @@ class CreateRingDisk(Call[None]):
     """See `MakeDisk.is_new`."""
     encrypts: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
     """Give it a key even without `RingConfig.encrypts`, as for the copy of an encrypted disk."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class CreateLazyRingDisk(CreateRingDisk):
+    """The same, but the disk reads as its origin, and fetches that by itself. Raises Refused before data format 5.
+
+    It is a call of its own, because an earlier release would ignore a further field, and make a disk of zeros.
+    """
+
+    origin: Origin
 
 
 @dataclass(frozen=True)

@@ -21,13 +21,14 @@ from functools import cached_property
 
 from scheduler.drivers.differences import differing
 from scheduler.drivers.hypervisor import NextSr
+from scheduler.drivers.origins import FetchFacts
 from scheduler.drivers.replication import COPIES, CopyFacts, CopyState, DiskEncryption, LostRange, Replication
 from scheduler.libvirt.calls.ring import UNLISTED, RingConfig, Store, listing_problem
 from scheduler.libvirt.indexes import regrouped, updated
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.layout import LayoutEntry
 from scheduler.libvirt.ring_disks.quorum import choose_source, newest
-from scheduler.libvirt.ring_disks.record import BadBlocks, Record, Status
+from scheduler.libvirt.ring_disks.record import BadBlocks, FetchState, Record, Status
 from scheduler.libvirt.ring_disks.spans import Spans
 
 
@@ -170,6 +171,15 @@ class Group:
         return DiskEncryption(layout.keys[-1].key.master_id, has_plain_data, layout.unconverted_count, progress)
 
     @cached_property
+    def fetch(self) -> FetchFacts | None:
+        """How far the set has fetched its origin; None if it needs none."""
+        lazy = self.record.layout.lazy
+        if lazy is None:
+            return None
+        state = self.record.fetch or FetchState()
+        return FetchFacts(lazy.origin, state.fetched_bytes, state.left_bytes, state.is_paused, state.problem)
+
+    @cached_property
     def can_get_checksums(self) -> bool:
         """Whether the set lacks some checksums, and all members are current, so that they can be compared."""
         is_complete = all(map(self.is_current, self.record.members))
@@ -236,6 +246,7 @@ class Catalog:
             group.has_checksums,
             record.unverified_count,
             group.encryption,
+            group.fetch,
         )
         first = min(record.layout.entries, key=lambda each: (bool(each.disk.snapshot_of), each.layer))
         used_bytes = max(copy.used_bytes for copy in copies) if entry == first else 0

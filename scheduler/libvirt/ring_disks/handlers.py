@@ -83,7 +83,7 @@ async def check_disks(node: Node, call: ring.CheckRingDisks) -> tuple[DiskAccess
 
 
 async def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
-    """Tell by the catalog whether this host holds a disk for a server, and whether it has a majority and room."""
+    """Tell by the catalog whether this host holds a disk for a server, and what that disk has to wait for."""
     try:
         found = node.catalog.find(disk_id)
     except NextSr:
@@ -96,13 +96,16 @@ async def _access(node: Node, disk_id: str, server_id: str) -> DiskAccess:
     if group.id in node.borrowers:
         with suppress(HypervisorError, trio.TooSlowError):
             (access,) = await node.borrowers[group.id].peer.call(ring.CheckRingDisks(((disk_id, server_id),)))
-            return DiskAccess.FULL if access is DiskAccess.FULL else DiskAccess.HELD
+            return access if access in (DiskAccess.FULL, DiskAccess.NO_ORIGIN) else DiskAccess.HELD
     opened = node.opened.get(group.id)
     if opened is None:
         return DiskAccess.HELD
     with_room = [store for store, status in group.answers.items() if status.problem != FULL]
     is_full = opened.writer.waits_for_room or not has_quorum(with_room, group.record)
-    return DiskAccess.FULL if is_full else DiskAccess.HELD
+    if is_full:
+        return DiskAccess.FULL
+    unfetched = opened.volume.unfetched if opened.volume else None
+    return DiskAccess.NO_ORIGIN if unfetched is not None and unfetched.is_stuck else DiskAccess.HELD
 
 
 async def list_copies(node: Node, call: calls.ListCopies) -> Listing | None:
@@ -164,6 +167,7 @@ FOR_AGENT: Final[Handlers] = {
     ring.FindRingDisk: find_disk,
     ring.CheckRingDisks: check_disks,
     ring.CreateRingDisk: operations.create,
+    ring.CreateLazyRingDisk: operations.create,
     ring.ChangeRingDisk: _on_seen,
     ring.GrowRingDisk: _on_seen,
     ring.SnapshotRingDisk: operations.snapshot,

@@ -6,6 +6,7 @@ Invariants:
 - Only a layer without children is written to, except by a merge.
 - A merge joins a layer that nothing names with its only child. It changes nothing that the child reads.
 - A layer's key follows from its number. A new layer has the newest key, and so has every layer that a client may write.
+- A lazy layer is a root that nothing names. It takes part in no merge.
 - A layer's number is never used again, so a new layer's files are empty.
 """
 
@@ -15,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import Gone, Refused, TryAgain
+from scheduler.drivers.origins import Origin
 from scheduler.libvirt.agent.storage.tracking import Tracking
 from scheduler.libvirt.master_keys import WrappedKey
 from scheduler.libvirt.model import Disk
@@ -52,6 +54,14 @@ class LayerKey:
 
 
 @dataclass(frozen=True, slots=True)
+class LazyLayer:
+    """A root that is still being filled from its origin; see fetching.py."""
+
+    layer: int
+    origin: Origin
+
+
+@dataclass(frozen=True, slots=True)
 class Layout:
     """The disks and layers of one replica set. At most one entry is not a snapshot."""
 
@@ -65,6 +75,7 @@ class Layout:
     """Counts the changes that callers have asked for, so that a stalled request cannot act on a later state."""
     keys: tuple[LayerKey, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
     """The oldest first. Layers before the first key are plain."""
+    lazy: LazyLayer | None = field(default=None, metadata=OMITTED_IF_DEFAULT)
 
     @property
     def files(self) -> frozenset[int]:
@@ -133,6 +144,8 @@ class Layout:
         Those that go downwards come first, because they free space. Among them the oldest does, so that data moves once.
         """
         named = {entry.layer for entry in self.entries}
+        if self.lazy is not None:
+            named.add(self.lazy.layer)
         parents = [parent for _, parent in self.layers]
 
         def may_take_its_child(layer: int) -> bool:
@@ -155,6 +168,11 @@ class Layout:
     def with_top(self, disk: Disk, parent: int, tracking: Tracking | None = None) -> Layout:
         """Return the layout in which the disk is a new, empty layer above `parent`. With `parent` 0 it is a root."""
         return self._with_layer(parent).with_entry(LayoutEntry(disk, self.last_layer + 1, tracking))
+
+    def with_origin(self, disk: Disk, origin: Origin) -> Layout:
+        """Return the layout in which the disk is a new, empty layer above a lazy one with that origin."""
+        lazy = LazyLayer(self.last_layer + 1, origin)
+        return replace(self._with_layer(0), lazy=lazy).with_top(disk, lazy.layer)
 
     def with_spare(self) -> Layout:
         """Return the layout with a new, empty `spare` layer in place of any other."""
@@ -224,4 +242,6 @@ class Layout:
             needed.update(self.chain(entry.layer))
         layers = tuple((layer, parent) for layer, parent in self.layers if layer in needed)
         used_keys = set(map(self.key_number, (*needed, self.last_layer + 1)))
-        return replace(self, layers=layers, keys=tuple(each for each in self.keys if each.first_layer in used_keys))
+        keys = tuple(each for each in self.keys if each.first_layer in used_keys)
+        lazy = self.lazy if self.lazy is not None and self.lazy.layer in needed else None
+        return replace(self, layers=layers, keys=keys, lazy=lazy)

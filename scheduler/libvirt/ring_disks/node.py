@@ -41,6 +41,7 @@ from scheduler.libvirt.ring_disks.catalog import (
     without_tracking,
 )
 from scheduler.libvirt.ring_disks.disk_list import DiskList
+from scheduler.libvirt.ring_disks.fetching import Fetcher, NoOrigins, Origins
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.keys import DiskKeys
@@ -77,6 +78,7 @@ class Machine:
     now_s: Callable[[], float]
     keys: DiskKeys
     geometry: Geometry = field(default_factory=Geometry)
+    origins: Origins = field(default_factory=NoOrigins)
 
 
 @dataclass
@@ -483,9 +485,27 @@ class Node:
             self._require_here(opened.writer.group)
             if opened.volume is None or opened.volume.is_over:
                 opened.volume = await Volume.claim(opened.writer, self.machine.geometry, self.machine.keys, check)
+                self._begin_fetching(opened, opened.volume)
             else:
                 check(opened.volume.layout)
             return opened.volume
+
+    def _begin_fetching(self, opened: OpenSet, volume: Volume) -> None:
+        """Give a new volume its fetcher, if it has a lazy layer. An error in that ends only this set's writer."""
+        lazy = volume.layout.lazy
+        if lazy is None:
+            return
+        fetcher = Fetcher(volume, lazy, self.machine.origins, self.pace.turn, lambda: self.config.pauses_fetches)
+        volume.unfetched = fetcher
+
+        async def run() -> None:
+            try:
+                await fetcher.run()
+            except Exception:
+                log.exception("a disk's fetch has failed", group=opened.writer.group)
+                self.close(opened)
+
+        self.nursery.start_soon(run)
 
     async def release(self, opened: OpenSet) -> None:
         """Release the set's write lock in order, if this host has it. Raises nothing."""

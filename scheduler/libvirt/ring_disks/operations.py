@@ -449,6 +449,9 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
     call takes the other set for the disk.
     """
     disk = replace(call.disk, unfinished=True)
+    origin = call.origin if isinstance(call, ring.CreateLazyRingDisk) else None
+    if origin is not None and not node.config.checksums:  # they keep earlier releases from reading it as zeros
+        raise Refused("the ring cannot start a disk from its backup yet; `ringstead status` says why")
     try:
         if await node.find(disk.disk_id) is not None:
             raise TryAgain(f"storage ring has a disk {disk.disk_id} already")
@@ -469,7 +472,8 @@ async def create(node: Node, call: ring.CreateRingDisk) -> None:
         """Return the record with the new disk in its layout, unless it has that already."""
         if record.is_deleted:
             raise TryAgain(f"the creation of disk {disk.name} took too long")
-        return record if record.layout.entries else replace(record, layout=empty.with_top(disk, 0))
+        layout = empty.with_top(disk, 0) if origin is None else empty.with_origin(disk, origin)
+        return record if record.layout.entries else replace(record, layout=layout)
 
     def confirmed(record: Record) -> Record:
         """Return the record with the serial 1, which says that its creation has met no other."""

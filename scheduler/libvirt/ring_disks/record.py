@@ -46,6 +46,18 @@ class BadBlocks:
 
 
 @dataclass(frozen=True, slots=True)
+class FetchState:
+    """How far a lazy layer is filled. See `FetchFacts` for the fields that they share."""
+
+    stored: tuple[tuple[int, int], ...] = ()
+    """Ranges of the numbers of pages that are durable in the layer. It may have more."""
+    fetched_bytes: int = 0
+    left_bytes: int | None = None
+    is_paused: bool = False
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Record:
     """What the copies of a set agree on: its members, layout, write lock and damage.
 
@@ -74,6 +86,8 @@ class Record:
     """How many blocks got a checksum that no second copy had confirmed."""
     plain_stores: tuple[str, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
     """The stores that were not current when the last plain layer went, and have not been since."""
+    fetch: FetchState | None = field(default=None, metadata=OMITTED_IF_DEFAULT)
+    """The progress of the layout's lazy layer, once a writer has stored some."""
 
     @property
     def write_lock(self) -> WriteLock | None:
@@ -98,9 +112,10 @@ class Record:
 
     def with_layout(self, layout: Layout, current: Collection[str]) -> Record:
         """Return the record with that layout. If that ends its plain layers, the copies that are not `current` keep them."""
+        record = replace(self, layout=layout, fetch=self.fetch if layout.lazy else None)
         if not self.layout.has_plain_layers or layout.has_plain_layers:
-            return replace(self, layout=layout)
-        return replace(self, layout=layout, plain_stores=tuple(store for store in self.stores if store not in current))
+            return record
+        return replace(record, plain_stores=tuple(store for store in self.stores if store not in current))
 
     def with_caught_up(self, current: Collection[str]) -> Record:
         """Return the record in which only those of its stores count as plain that are still not `current`."""
@@ -109,7 +124,8 @@ class Record:
 
     def deleted(self) -> Record:
         """Return the tombstone of this record: it says that the set is deleted, and has no layers."""
-        return replace(self, layout=Layout(), tenure=None, is_deleted=True, damage="", lost=(), bad_blocks=())
+        emptied = replace(self, layout=Layout(), tenure=None, fetch=None)
+        return replace(emptied, is_deleted=True, damage="", lost=(), bad_blocks=())
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""What a host does for the ring unasked: it repairs, scrubs, merges, wraps keys anew, and removes old copies.
+"""What a host does for the ring unasked: it repairs, scrubs, merges, fetches, wraps keys anew, and removes old copies.
 
 Problem: a set without a writer needs this work too. Any host may do it, but hosts that all tried would contest the set.
 
@@ -123,14 +123,18 @@ class Upkeep:
         unused = [each for each in node.opened.values() if not each.user_count]
         return len(unused) < _CONVERTING_MAX
 
+    def _must_fetch(self, record: Record) -> bool:
+        """Tell whether a set has a lazy layer that is to be filled in the background."""
+        return record.layout.lazy is not None and not self._node.config.pauses_fetches
+
     def _open_if_needed(self, group: Group) -> None:
         """Start a writer for a set that has none and needs one."""
         if not group.has_quorum or group.writer:
             return
         node = self._node
         is_empty = not group.record.layout.entries and not group.record.is_deleted
-        has_leftovers = group.has_leftovers and node.home(group) == node.host
-        if not (group.needs_election or is_empty or has_leftovers or self._may_modernize(group)):
+        has_work = (group.has_leftovers or self._must_fetch(group.record)) and node.home(group) == node.host
+        if not (group.needs_election or is_empty or has_work or self._may_modernize(group)):
             self._retries.pop(group.id, None)
             if not self._may_scrub(group):
                 return
@@ -185,6 +189,10 @@ class Upkeep:
             self._start_job(opened, partial(self._wrap_keys, opened))
         elif may_change and has_leftovers and (may_use_keys or not _needs_keys(opened)):
             self._start_job(opened, partial(self._merge, opened))
+        elif may_change and may_use_keys and self._must_fetch(writer.record):
+            opened.used_s = now_s
+            if opened.volume is None or not has_write_lock or opened.volume.lacks_keys:
+                self._start_job(opened, partial(self._begin_fetching, opened))
         elif opened.user_count or now_s < opened.used_s + LINGER_S:
             return
         elif has_write_lock:
@@ -212,6 +220,12 @@ class Upkeep:
         finally:
             opened.converted = None
             node.listing_changed()
+
+    async def _begin_fetching(self, opened: OpenSet) -> None:
+        """Take a set's write lock and unwrap its keys. The volume then fills its lazy layer by itself."""
+        async with self._node.using(opened):
+            volume = await self._node.claim(opened)
+            await volume.unlock()
 
     def _may_use_keys(self, group: str) -> bool:
         """Tell whether to try work that needs a set's keys. A host that lacks them must do its other work, or let go."""

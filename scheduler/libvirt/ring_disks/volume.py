@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 import trio
 
@@ -53,6 +53,21 @@ def _decrypt(cipher: SectorCipher, offset: int, got: Got, stored: Buffer | None)
     got(None if stored is None else cipher.decrypt(offset, stored))
 
 
+class Unfetched(Protocol):
+    """The pages that a lazy layer does not have yet. See `Fetcher` for the members."""
+
+    layer: int
+
+    @property
+    def is_stuck(self) -> bool: ...
+
+    def lacks(self, offset: int) -> bool: ...
+
+    def read(self, offset: int, length: int, got: Got) -> None: ...
+
+    def next_data(self, start: int, end: int) -> Span | None: ...
+
+
 class Volume:
     """Reads and writes the layers of one set, while this host has its write lock.
 
@@ -76,6 +91,8 @@ class Volume:
         """The bits of a page that a layer holds completely. Such pages share this one number."""
         self.maps: dict[int, Map] = {}
         """By layer. A root has none."""
+        self.unfetched: Unfetched | None = None
+        """Whoever claims a layout with a lazy layer must set this before the first request."""
         self.lock = trio.Lock()
         self._is_quiesced = False
         self._allocating: list[_FirstWrite] | None = None
@@ -166,7 +183,11 @@ class Volume:
             self._read_layer(layer, start, end - start, partial(arrived, start))
 
     def _read_layer(self, layer: int, offset: int, length: int, got: Got) -> None:
-        """Read a range of one layer, and decrypt it if the layer has a key."""
+        """Read a range of one layer, and decrypt it if the layer has a key. In a lazy layer it must lie in one page."""
+        unfetched = self.unfetched
+        if unfetched is not None and layer == unfetched.layer and unfetched.lacks(offset):
+            unfetched.read(offset, length, got)
+            return
         cipher = self.ciphers.get(layer)
         if cipher is not None:
             got = partial(_decrypt, cipher, offset, got)
@@ -200,11 +221,13 @@ class Volume:
 
     async def next_data(self, chain: tuple[int, ...], start: int, end: int) -> Span | None:
         """Return the first part of a range that may hold data in any layer, in whole pages. None if all is a hole."""
+        found: list[Span] = []
+        if self.unfetched is not None and self.unfetched.layer in chain:  # first, or a page could slip past both looks
+            found += filter(None, [self.unfetched.next_data(start, end)])
         bodies: list[Buffer | None] = []
         for layer in chain:  # all at once, before a merge can take one away
             self.stream.read(data_file(layer), start, end - start, bodies.append, EXTENTS, 1)
         await self.stream.changed.until(lambda: len(bodies) == len(chain))
-        found: list[Span] = []
         for body in bodies:
             if body is None:
                 found.append((start, end))
@@ -471,6 +494,8 @@ class Volume:
         with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
             await self.writer.change(changed)
         self.layout = layout
+        if layout.lazy is None:
+            self.unfetched = None
         self._assign_ciphers()
         self.is_released = releases
         self._written.clear()

@@ -59,6 +59,10 @@ _STALLS: Final = {
         "its host's disk service does not answer; the guest resumes when that is back, unless it fails over first",
     ),
     DiskAccess.FULL: Stall(StallReason.STORAGE_FULL, _NO_ROOM.format("ring")),
+    DiskAccess.NO_ORIGIN: Stall(
+        StallReason.NO_ORIGIN,
+        "its disk needs a block that is still in the backup; the guest resumes when its host can read that",
+    ),
 }
 _DISK_ERROR: Final = Stall(StallReason.DISK_ERROR, "a request to a disk has failed; its host keeps repeating it")
 

@@ -111,7 +111,7 @@ def unsettled(hosts: Ring, disk: Managed) -> str:
     stores = [name for name, host in hosts.hosts.items() if disk.group in host.drive.copies]
     if record is None or not sorted(record.members) == sorted(record.stores) == current_ == stores:
         return f"{disk.disk.disk_id} has copies on {stores} and is current on {current_}, but its record is {record}"
-    if record.layout.merges() or record.layout.spare:
+    if record.layout.merges() or record.layout.spare or record.layout.lazy:
         return f"{disk.disk.disk_id} has layers that nothing needs: {record.layout}"
     if disk.is_encrypted and (not record.layout.keys or record.layout.unconverted_count):
         return f"{disk.disk.disk_id} is not encrypted: {record.layout}"

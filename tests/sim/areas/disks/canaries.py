@@ -9,10 +9,12 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.ring_disks import catalog, election, links, loading, quorum, upkeep, writer
 from scheduler.libvirt.ring_disks.checked_files import CheckedFiles
 from scheduler.libvirt.ring_disks.cipher import SectorCipher
 from scheduler.libvirt.ring_disks.copy import Copy
+from scheduler.libvirt.ring_disks.fetching import Fetcher
 from scheduler.libvirt.ring_disks.layout import Layout
 from scheduler.libvirt.ring_disks.merges import DownwardMerge, Merge, UpwardMerge
 from scheduler.libvirt.ring_disks.messages import WRITE, split_key
@@ -38,6 +40,7 @@ ROTTEN = {"the damage": "sectors", "a sector": "rots"}
 CONVERSION = "a conversion is interrupted"
 CONVERTS = {"checksums": "always", "encryption": "on request", "key steps": {"encrypt": 5}, "step gap": 1.0}
 BLACKOUTS = {"crashes": "all", "power": "fails", "the guest": "is idle"}
+LAZY = {"checksums": "always", "lazy disks": True}
 NO_RESERVE = {"the reserve": "is taken", "deleted first": "the oldest"}
 
 
@@ -67,6 +70,7 @@ def _bug(
         "steps": dict.fromkeys(steps or ("find",), 1),
         "episode": "a guest migrates",
         "encryption": "never",
+        "lazy disks": False,
         **also,
     }
     replaced = partial(_replacing, owner, attribute, wrong)
@@ -202,6 +206,23 @@ def _keeps_its_open_files(real, store, groups):
 
 def _sees_only_the_map(real, volume, layer, page):
     return volume.maps[layer].get(page, 0)
+
+
+def _merges_into_a_lazy_layer(real, layout):
+    return real(replace(layout, lazy=None))
+
+
+async def _records_unsent_pages(real, fetcher):
+    for page in fetcher._loads:
+        fetcher._stored.add(page, page + 1)
+    await real(fetcher)
+
+
+async def _takes_an_outage_for_a_loss(real, fetcher, ask):
+    try:
+        return await ask()
+    except HypervisorError:
+        return None if ask.func.__name__ == "page" else await real(fetcher, ask)
 
 
 async def _sets_bits_at_once(real, merge, copied):
@@ -406,6 +427,12 @@ CANARIES = (
         (KILL,),
         also={**CONVERTS, "key steps": KEY_STEPS},
     ),
+    # Lazy layers
+    _bug("an unfetched page reads as zeros", 1, Fetcher, "lacks", _nothing, (KILL,), also=LAZY),
+    _bug("an unfetched page is a hole", 1, Fetcher, "next_data", _nothing, (KILL,), "replace", also=LAZY),
+    _bug("a lazy layer is merged", 1, Layout, "merges", _merges_into_a_lazy_layer, (KILL,), also=LAZY),
+    _bug("a page counts before it arrives", 1, Fetcher, "_record", _records_unsent_pages, (KILL,), also=LAZY),
+    _bug("an outage loses pages", 1, Fetcher, "_insist", _takes_an_outage_for_a_loss, (KILL,), also=LAZY),
     # Directories
     _in_episode(
         "a replaced directory stays current",

@@ -120,18 +120,34 @@ class Controller:
             (step,) = self.random.choices(list(steps), list(steps.values()))
             await (getattr(disk, step) if disk.guest.is_running else disk.take_over)()
 
+    async def use_briefly(self, steps: dict[str, int], until_s: float) -> None:
+        """Create, use and delete one disk after another. Only a young disk lacks much of its origin."""
+        while trio.current_time() < until_s:
+            disk = await self.create()
+            for step in self.random.choices(list(steps), list(steps.values()), k=self.random.randint(1, 4)):
+                await trio.sleep(self.random.random())
+                await (getattr(disk, step) if disk.guest.is_running else disk.take_over)()
+            await disk.guest.read_all()
+            await disk.delete()
+
     async def create(self) -> Managed:
         """A disk with a running guest. A failed attempt may leave an unfinished disk."""
+        origins = self.ring.origins
 
-        async def attempt() -> Disk:
+        async def attempt() -> tuple[Disk, Content]:
             name, size_bytes = f"disk-{self.world.next_number()}", self.random.choice((20, 32, 48)) * SECTOR_BYTES
             by_zone = {ZONES[each]: each for each in self.random.sample(list(self.ring.hosts), len(self.ring.hosts))}
             copies = self.random.choice(((), tuple(by_zone.values())))
             disk = Disk(name, "owner", name, ring.RING_SR, name, size_bytes, unfinished=True, copies=copies)
-            await self.once(ring.CreateRingDisk(disk))
-            return disk
+            if not self.ring.config.checksums or origins.random.random() >= origins.share:
+                await self.once(ring.CreateRingDisk(disk))
+                return disk, Content(name)
+            origin, content = origins.add(name, size_bytes)
+            await self.once(ring.CreateLazyRingDisk(disk, origin=origin))
+            origins.stored[name].may_go = True
+            return disk, content
 
-        disk = Managed(self, await self.retry(attempt))
+        disk = Managed(self, *await self.retry(attempt))
         await disk.start()
         return disk
 
@@ -148,9 +164,9 @@ class Snapshot:
 class Managed:
     """One disk, its guest and its snapshots."""
 
-    def __init__(self, controller: Controller, disk: Disk) -> None:
+    def __init__(self, controller: Controller, disk: Disk, content: Content) -> None:
         self._controller, self._random, self._ring = controller, controller.random, controller.ring
-        self.disk, self.content = disk, Content(disk.disk_id)
+        self.disk, self.content = disk, content
         self.group = ""
         self.is_encrypted = self._ring.config.encrypts
         """Whether it must have a key."""

@@ -143,6 +143,12 @@ class Client:
                 self._make(nbd._WRITE, range(sector, sector + 1))
         return await self.flush()
 
+    async def read(self, sectors: range) -> bool:
+        """Read these sectors with one request, and wait for all requests. False if it has stopped instead."""
+        if await self._until(lambda: self.sector_count):
+            self._make(nbd._READ, sectors)
+        return await self._drain()
+
     async def read_all(self, step: int = 24) -> bool:
         """Read everything, so many sectors at a time. Writes may still wait afterwards. False if it has stopped instead."""
         if await self._until(lambda: self.sector_count):
@@ -318,6 +324,7 @@ class Client:
             is_served = self.is_checked and not self.is_paused and not ring.troubled[self.host.name]
             is_served &= self.host.name not in restarted  # a crash can begin and end between two looks
             is_served &= not any(ring.slow[each] for each in current)
+            is_served &= not ring.origins.may_delay_reads
             is_served &= not self._may_wait_for_outsider(record)
             is_served &= not self._may_wait_for_block(record, current)
             fine = [each for each in current if is_served and not ring.troubled[each] and not ring.ailing[each]]

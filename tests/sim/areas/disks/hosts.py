@@ -19,7 +19,7 @@ from scheduler.libvirt import wire
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import handlers, messages, nbd, session
 from scheduler.libvirt.ring_disks.calls import ListCopies, Opening
-from scheduler.libvirt.ring_disks.catalog import catalog_of
+from scheduler.libvirt.ring_disks.catalog import Catalog, catalog_of
 from scheduler.libvirt.ring_disks.copy import Copy
 from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.geometry import Geometry
@@ -32,6 +32,7 @@ from tests.sim.areas.disks.audit import Audit, check_encrypted, check_stamps
 from tests.sim.areas.disks.damage import Damage
 from tests.sim.areas.disks.folder import SimFiles, SimFolder
 from tests.sim.areas.disks.network import OUTSIDE, End, Wires
+from tests.sim.areas.disks.origins import Origins
 from tests.sim.areas.disks.storage import Drive, failure
 from tests.sim.timeline import GRID_S
 from tests.sim.world import BASE_US, Killed, Process, World
@@ -71,6 +72,7 @@ class Ring:
         """Whether a repair has marked a block as lost on a copy that was behind."""
         self.master_keys = {FIRST_MASTER: bytes(32)}
         self.audit = Audit()
+        self.origins = Origins(world, geometry)
         self.hosts = {name: Host(self, name) for name in names}
 
     async def begin_checksums(self, at_s: float) -> None:
@@ -94,6 +96,12 @@ class Ring:
         self.config = replace(self.config, master_id=master_id)
         await self._tell_hosts(random)
 
+    async def pause_fetches(self, *, is_paused: bool) -> None:
+        """Pause the background fetches, or let them go on. The hosts learn of it one after the other."""
+        self.world.note(f"fetches {'pause' if is_paused else 'go on'}")
+        self.config = replace(self.config, pauses_fetches=is_paused)
+        await self._tell_hosts(self.origins.random)
+
     async def _tell_hosts(self, random: Random) -> None:
         for host in random.sample(list(self.hosts.values()), len(self.hosts)):
             await trio.sleep(random.choice((0.0, 0.1, 1.0)))
@@ -111,10 +119,14 @@ class Ring:
             return None, []
         return best.record, [each.store for each in statuses if each.joined == best.joined and not each.problem]
 
+    def catalog(self) -> Catalog:
+        """Return the catalog of all running services."""
+        listings = [host.service.node.listing for host in self.hosts.values() if host.service.alive]
+        return catalog_of(self.config, listings)
+
     def reports(self) -> dict[str, Replication]:
         """Return what `status` would say now about the copies of each disk and snapshot, by its id."""
-        listings = [host.service.node.listing for host in self.hosts.values() if host.service.alive]
-        catalog = catalog_of(self.config, listings)
+        catalog = self.catalog()
         disks = [catalog.disk(*pair) for pair in catalog.entries.values()]
         return {disk.disk_id: disk.replication for disk in disks if disk.replication is not None}
 
@@ -260,6 +272,7 @@ class Service(Process):
             lambda: BASE_US / 1e6 + self.world.now_s + host.clock_error_s,
             DiskKeys(self._load_master_keys, self.random_bytes),
             host.ring.geometry,
+            host.ring.origins,
         )
         self.node = Node(host.name, machine, self.world.nursery)
         self.world.start(self, self._run)

@@ -13,6 +13,7 @@ import trio
 
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks import (
+    fetching,
     header,
     merges,
     node,
@@ -74,6 +75,11 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
                         )
                     if checksums == "upgrade":
                         busy.start_soon(hosts.begin_checksums, random.uniform(0.1, 0.8) * busy_s)
+                    if world.choice("lazy disks", hosts.origins.random.random() < 0.4) and checksums != "never":
+                        hosts.origins.share = 0.8
+                        busy.start_soon(controller.use_briefly, steps, busy_s)
+                        busy.start_soon(_disturb_fetches, hosts, busy_s)
+                        nursery.start_soon(_delete_origins, hosts)
                     if kinds is not None:
                         await Faults(hosts).run(drawn, gap_s, busy_s)
                     world.note("all heals")
@@ -83,6 +89,27 @@ async def run(world: World, busy_s: float, kinds: tuple[str, ...] | None, heal_s
                 await _check_calm(Calm(controller, heal_s), episode)
                 await _check_deletion(controller, controller.disks, heal_s)
             nursery.cancel_scope.cancel()
+
+
+async def _disturb_fetches(hosts: Ring, until_s: float) -> None:
+    """Let the origins be slow or away, and pause the fetches, at random. At the end all is well."""
+    origins = hosts.origins
+    random = origins.random
+    while trio.current_time() < until_s:
+        origins.delay_s = random.choice((0.01, 0.5, 1.5))
+        await hosts.pause_fetches(is_paused=random.random() < 0.3)
+        await trio.sleep(random.uniform(0.0, 4.0))
+        if random.random() < 0.5:
+            await origins.be_away(random.uniform(0.1, 6.0))
+    await hosts.pause_fetches(is_paused=False)
+
+
+async def _delete_origins(hosts: Ring) -> None:
+    """Delete each origin as early as a controller could. Runs until cancelled."""
+    while True:
+        await trio.sleep(0.25)
+        if any(each.may_go for each in hosts.origins.stored.values()):
+            hosts.origins.delete_unneeded(hosts.catalog())
 
 
 @contextmanager
@@ -106,6 +133,10 @@ def small_limits(
             (node, "log", SimpleNamespace(exception=fail, info=lambda event, **fields: None)),
             (stream, "FLUSH_BYTES", flush_bytes),
             (stream, "LOG_BYTES_MAX", 2 * flush_bytes),
+            (fetching, "RECORD_EVERY_S", 0.5),
+            (fetching, "_LISTED_PAGES", 3),
+            (fetching, "_PAGES_AT_ONCE", 2),
+            (fetching, "_RANGES_MAX", 2),
             (header, "_RESERVED_BYTES", 2 << 10),
             (peers, "_AGAIN_S", 1.0),  # listings cost most of a run
             (peers, "_TICK_COUNT", 3),
