@@ -317,7 +317,7 @@ async def _history(random: Random) -> None:
 @settings(max_examples=300 if FULL_SIZE else 15, deadline=None, derandomize=True)
 @given(st.integers(0, 1 << 32))
 def test_any_history_keeps_what_is_needed_and_frees_the_rest(seed: int) -> None:
-    """With writes, new keys, locks, deletions and failing requests, each backup restores, and its lock covers all it reads."""
+    """With writes, new keys, locks, deletions and failing requests, each backup restores under its lock."""
     trio.run(_history, Random(seed))
 
 

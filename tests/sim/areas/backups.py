@@ -1,118 +1,77 @@
-"""Backups of a volume: the real planner, tasks and repository on the simulated store, with a pool in memory.
+"""Backups of a volume: the real planner, tasks, transfers and collector on the simulated store, with a pool in memory.
 
-The volume's blocks take few values, so the garbage collector deletes blocks that the next backup needs again. Each request
-to the store goes through any proxy, and is given up after a while though it may still take effect. The controller's clock
-runs fast, so that a run has many intervals, and it jumps in both directions. In some runs the blocks' replicas are split
-(splits.py): one misses most deletions, and is at times the only one that the controller can read. With an even seed
-the operator also recovers deleted backups from another site.
+The guest writes few values to few slices, so the same content comes back after its patch was deleted. The pool tracks
+changes, and at times loses them. Each request to the store goes through any proxy, and is given up after a while though it
+may still take effect. The controller's clock runs fast, so that a run has many intervals, and it jumps in both directions.
+The controller dies, or is taken over while it goes on. A host finishes its transfer even if nobody waits for it. Some runs
+begin with format 1, and some get new keys. In some the data's replicas are split (splits.py): one misses most deletions,
+and is at times the only one that the controller can read. The operator pins backups as a lazy disk does, and with an even
+seed also recovers deleted backups from another site.
 
-Invariants: a backup that is listed as available restores byte for byte, and retention never removes the last good one.
+Invariants: a backup that is listed as available, or is pinned, restores byte for byte. Retention never removes the last
+good one.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
-from hashlib import sha256
 from random import Random
 from typing import Any
 from unittest.mock import patch
 
+import outcome
 import trio
 
 from proxy.store.store import ObjectStore
 from ringstead.services.controller import backup_store
 from ringstead.services.controller.backup_store import StoreBackups
-from scheduler.backups import policy, repository, vhd
-from scheduler.backups.manifest import Damaged, Manifest, encode
+from scheduler.backups import collector, policy, transfer, tree
+from scheduler.backups.errors import Damaged
 from scheduler.backups.repository import Repository
-from scheduler.drivers.hypervisor import DiskFacts, Gone, ImageFormat, TryAgain
+from scheduler.backups.sealing import PLAIN, BackupKey
+from scheduler.drivers.hypervisor import TryAgain
 from scheduler.errors import SchedulerError
-from scheduler.formats.zstd import zstd
-from scheduler.lifecycle.backups import operations, planner, recovery, schedules
+from scheduler.lifecycle.backups import operations, planner, recovery, schedules, transfers
 from scheduler.lifecycle.volumes import volume_operations
 from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.tasks import tasks
 from scheduler.tasks.executor import Executor, ExecutorSettings
 from scheduler.tasks.tools import LostLease
-from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from scheduler.transactions.operations import TransactionContext
-from tests.scheduler.lifecycle.world import EPOCH_S, MIB
+from tests.scheduler.lifecycle.world import EPOCH_S
 from tests.scheduler.lifecycle.world import World as Cloud
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.clients import Action, Clients
 from tests.sim.cluster import Lost, Proxy, SimCluster
 from tests.sim.splits import Side, Split
 from tests.sim.world import Unsettled, Violation
+from tests.support.small_backups import DISK_BYTES, KEYS, TrackingPool, blocks_of, restored, small_blocks
 
-BLOCK_BYTES = 4096
-BLOCK_VALUES = 3
+SLICE_VALUES = 3
 SPEED = 600
 """Seconds on the controller's clock in each second of the run."""
 INTERVAL_S = 2 * SPEED
 ROUND_S = 0.5
 PATIENCE_S = 4.0
 """After this the controller gives a request up."""
-
-Content = dict[int, bytes]
-
-
-@contextmanager
-def small_blocks() -> Iterator[None]:
-    """Blocks that cost nothing to hash."""
-    sizes = {"BLOCK_BYTES": BLOCK_BYTES, "ZEROS": bytes(BLOCK_BYTES)}
-    with patch.multiple(repository, **sizes), patch.multiple(vhd, **sizes):
-        yield
-
-
-class Pool(MemoryHypervisor):
-    """A pool with one volume, which exports snapshots and tracks no changes."""
-
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self.backups = self
-        self.content: Content = {}
-        self.snapshots: dict[str, Content] = {}
-
-    async def track_changes(self, disk_id: str) -> str:
-        return "not simulated"
-
-    async def drop_data(self, snapshot_id: str) -> None:
-        await self.delete_disk(snapshot_id)
-
-    async def snapshot_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
-        self.snapshots[snapshot_id] = dict(self.content)
-        return await super().snapshot_disk(disk_id, snapshot_id, name)
-
-    def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        if disk_id not in self.snapshots:
-            raise Gone(disk_id)
-        content = self.snapshots[disk_id]
-
-        async def blocks() -> vhd.Blocks:
-            for block in sorted(content.items()):
-                yield block
-
-        return vhd.VhdImage(MIB, sorted(content), blocks).open()
+LEASE_S = 60.0
 
 
 class OtherSite:
-    """A replica bucket that keeps every backup that was ever good."""
+    """A replica bucket that keeps the first version of every object."""
 
     def __init__(self) -> None:
         self.backups: dict[str, BackupRecord] = {}
-        self._objects: dict[str, bytes] = {}
+        self.objects: dict[str, bytes] = {}
 
-    def keep(self, backup: BackupRecord, content: Content) -> None:
-        self.backups[backup.id] = backup
-        blocks = {index: sha256(data).digest() for index, data in content.items()}
-        self._objects[f"manifests/{backup.source_id}/{backup.id}"] = encode(Manifest(backup, (blocks,), {}))
-        for index, data in content.items():
-            self._objects[f"blocks/{backup.source_id}/{blocks[index].hex()}"] = zstd.compress(data)
+    async def names(self, prefix: str) -> set[str]:
+        return {name for name in self.objects if name.startswith(prefix)}
 
     async def versions(self, name: str, bytes_max: int) -> AsyncIterator[bytes]:
-        yield self._objects[name]
+        if name in self.objects:
+            yield self.objects[name]
 
     arrivals = versions
 
@@ -127,9 +86,15 @@ class Backups(Clients):
         self._random = random
         self._skew_s = 0.0
         self._route = 0
-        self._block_count = random.choice((1, 1, 2))
+        self._slices = random.sample(range(5 * tree.SLICES), random.choice((1, 3))) + [0, 1][: random.randint(1, 2)]
+        self._has_format_5 = self._world.choice("format 5", random.random() < 0.75)
+        self._takes_over = self._world.choice("take over", random.random() < 0.6)
+        self._lease_skew_s = 0.0
+        self._executors: list[Executor] = []
+        self._working = trio.CancelScope()
+        self._pinned: list[BackupRecord] = []
         is_split = self._world.choice("split blocks", random.random() < 0.4)
-        self._split = Split(cluster, random, _is_block) if is_split else None
+        self._split = Split(cluster, random, _is_data) if is_split else None
         self._reads_from: Side = "both"
         self._stores: dict[Proxy, StoreBackups] = {}
         self._restored = ""
@@ -144,36 +109,72 @@ class Backups(Clients):
         await trio.sleep(self._cluster.shape.learn_s)
         self._cloud = cloud = Cloud(hosts=1, zones=1)
         cloud.now_s = lambda: EPOCH_S + SPEED * self._world.now_s + self._skew_s
-        cloud.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", MIB))
+        cloud.ask(lambda transaction: volume_operations.create_volume(transaction, "data", "demo", DISK_BYTES))
         await (await cloud.hands()).run_until_idle()
         self._volume = cloud.volume("data")
         tools, _ = cloud.tools()
-        self._pool = tools.pools.links["p1"].hypervisor = Pool(cloud.pools["p1"])
+        self._pool = tools.pools.links["p1"].hypervisor = TrackingPool(cloud.pools["p1"])
         tools = replace(tools, replica_buckets=lambda _: nullcontext(self._other_site))
-        self._tools = replace(tools, backups=Routed(self._request), lease_clock=lambda _: self._world.now_s)
+        tools = replace(tools, has_format_5=lambda: self._has_format_5)
+        self._store = Routed(self._request, self._other_site)
+        self._tools = replace(tools, backups=self._store, lease_clock=lambda _: self._world.now_s + self._lease_skew_s)
         keep_last = self._random.choice((1, 1, 2))
         wanted = schedules.ScheduleSettings(volumes=("data",), every_s=INTERVAL_S, keep_last=keep_last, test_every_s=0)
         cloud.ask(lambda transaction: schedules.create_schedule(transaction, "often", "demo", wanted))
         await self._tools.backups.names("")
 
     async def run(self) -> None:
-        executor = Executor(self._tools, "controller", ExecutorSettings(lease_s=60.0))
-        with small_blocks(), self._split.lasting() if self._split else nullcontext():
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(super().run)
+        with (
+            small_blocks(),
+            patch.object(transfer, "ROUND_S", 4 * INTERVAL_S),
+            patch.object(transfers, "store_disk", self._store_on_host),
+            self._split.lasting() if self._split else nullcontext(),
+        ):
+            async with trio.open_nursery() as self._nursery:
+                self._nursery.start_soon(super().run)
+                self._start_controller()
                 while not self.stopping:
                     self._write()
                     self._cloud.ask(planner.plan)
                     self._check_records()
                     self._reads_from = self._random.choice(("minority", "both"))
-                    await executor.run_until_idle()
+                    await self._work()
                     self._reads_from = "both"
                     self._check_records()
-                    if self._split:  # a later backup may store a missing block again
+                    if self._split:  # a later backup may store a missing object again
                         await self._restore_newest()
                     await trio.sleep(ROUND_S)
-        if executor.statistics().defects:
+        if any(executor.statistics().defects for executor in self._executors):
             raise Violation("an action failed unforeseen")
+
+    def _start_controller(self) -> None:
+        name = f"controller-{len(self._executors)}"
+        self._executors.append(Executor(self._tools, name, ExecutorSettings(lease_s=LEASE_S)))
+
+    async def _work(self) -> None:
+        """Let the newest controller work until it is idle, or another one has taken over."""
+        self._working = working = trio.CancelScope()
+        self._is_over = is_over = trio.Event()
+
+        async def work(executor: Executor) -> None:
+            with working:
+                await executor.run_until_idle()
+            is_over.set()
+
+        self._nursery.start_soon(work, self._executors[-1])
+        await is_over.wait()
+
+    async def _store_on_host(self, *arguments: Any) -> transfer.StoredTree:
+        """Store a disk as a host does: it goes on when the controller has gone."""
+        results, is_done = [], trio.Event()
+
+        async def work() -> None:
+            results.append(await outcome.acapture(transfer.store_disk, *arguments))
+            is_done.set()
+
+        self._nursery.start_soon(work)
+        await is_done.wait()
+        return results[0].unwrap()
 
     async def _request(self, what: str, function: Callable[[StoreBackups], Awaitable[Any]]) -> Any:
         """One request of the controller to the store."""
@@ -183,33 +184,68 @@ class Backups(Clients):
         if self._route not in proxies or random.random() < 0.25:
             self._route = random.choice(sorted(proxies))
         proxy = proxies[self._route]
-        if self._split and what.startswith("get blocks"):
+        is_deletion = what.startswith(("delete blocks", "delete data"))
+        if self._split and what.startswith(("get blocks", "get data")):
             proxy = self._split.on(self._reads_from, proxy)
-        elif self._split and what.startswith("delete blocks") and random.random() < 0.8:
+        elif self._split and is_deletion and random.random() < 0.8:
             proxy = self._split.on("majority", proxy)
         objects = self._stores.setdefault(proxy, StoreBackups(proxy.store))
-        chance = 0.15 if what.startswith("delete blocks") else 0.01
+        chance = 0.05 if is_deletion or what.startswith("put manifests") else 0.004
         interruption = self.draw_interruption(random, chance, 16, (6.0, 12.0))
 
         async def request(_: ObjectStore) -> Any:
             return await function(objects)
 
-        outcome: Any = Lost()
+        answer: Any = Lost()
         with trio.move_on_after(PATIENCE_S):
-            outcome = await self.ask(what[:48], proxy, request, interruption)
-        if isinstance(outcome, Exception):
-            raise TryAgain("no answer") if isinstance(outcome, Lost) else outcome
-        return outcome
+            answer = await self.ask(what[:48], proxy, request, interruption)
+        if isinstance(answer, Exception):
+            raise TryAgain("no answer") if isinstance(answer, Lost) else answer
+        return answer
 
     # --------------------------------------------------------------------------------------------------------- workload
 
     def _actions(self) -> list[tuple[int, Action]]:
-        usual = [(2, self._jump), (1, self._by_hand), (2, self._delete), (2, self._restore)]
-        return usual + [(3, self._recover)] * self._recovers
+        usual = [(2, self._jump), (1, self._by_hand), (2, self._delete), (2, self._restore), (2, self._pin)]
+        usual += [(1, self._upgrade), (1, self._lose_tracking)]
+        return usual + [(3, self._recover)] * self._recovers + [(3, self._take_over)] * self._takes_over
 
     def _write(self) -> None:
-        data = bytes([self._random.randint(1, BLOCK_VALUES)]) * BLOCK_BYTES
-        self._pool.content[self._random.randrange(self._block_count)] = data
+        for _ in range(self._random.choice((0, 1, 1, 3))):
+            self._pool.write(self._random.choice(self._slices), self._random.randint(0, SLICE_VALUES))
+
+    async def _take_over(self, random: Random, _: Proxy) -> None:
+        """Another controller gets the leases. The old one is dead, or notices it only at its next renewal."""
+        is_dead = random.random() < 0.5
+        self._world.counts[f"fault: the controller {'dies' if is_dead else 'is taken over'}"] += 1
+        self._world.note(f"     another controller takes over; the old one is dead: {is_dead}")
+        if is_dead:
+            self._working.cancel()
+        self._lease_skew_s += 2 * LEASE_S
+        self._start_controller()
+        self._is_over.set()
+
+    async def _upgrade(self, random: Random, _: Proxy) -> None:
+        if self._has_format_5:
+            self._store.in_force = random.choice(KEYS)
+        self._has_format_5 = True
+
+    async def _lose_tracking(self, random: Random, _: Proxy) -> None:
+        self._pool.lose_tracking()
+
+    async def _pin(self, random: Random, _: Proxy) -> None:
+        """Pin a backup, or read a pinned one and then perhaps let it go."""
+        repository = Repository(self._store, self._volume.id)
+        with suppress(TryAgain):
+            if self._pinned:
+                await self._check_restore(self._pinned[0])
+                if random.random() < 0.4:
+                    await repository.unpin(self._pinned.pop().id, "disk")
+            elif backups := policy.good(self._cloud.records(BackupRecord)):
+                backup = random.choice(backups)
+                await repository.pin(backup.id, "disk")
+                if backup in self._cloud.records(BackupRecord):  # a task that names it would have kept it so
+                    self._pinned.append(backup)
 
     async def _jump(self, random: Random, _: Proxy) -> None:
         self._skew_s = 0.0 if self._skew_s else random.choice((-1, 1, 1)) * random.choice((3, 5000)) * INTERVAL_S
@@ -254,47 +290,61 @@ class Backups(Clients):
         new = sorted({each.id for each in policy.good(backups.values())} - set(self._good))
         self._good += new
         for backup_id in new:
-            self._other_site.keep(backups[backup_id], self._pool.snapshots[operations.snapshot_id(backup_id, 0)])
+            self._other_site.backups[backup_id] = backups[backup_id]
         self._world.counts["operation: scheduled backup"] += len(new)
         if self._good and backups.get(self._good[-1]) not in policy.good(backups.values()):
             raise Violation(f"retention has removed {self._good[-1]}, the last good backup")
 
     async def _check_restore(self, backup: BackupRecord) -> None:
-        stored = Repository(self._tools.backups, backup.source_id)
         try:
-            image = stored.image(await stored.read_manifest(backup.id), 0)
-            restored: object = {index: data async for index, data in image.blocks()}
+            found: object = await restored(self._store, backup.source_id, backup.id)
         except Damaged as error:
-            restored = str(error)
-        is_listed = any(each.id == backup.id for each in policy.good(self._cloud.records(BackupRecord)))
-        if is_listed and restored != self._pool.snapshots[operations.snapshot_id(backup.id, 0)]:
-            raise Violation(f"backup {backup.id} is listed as verified, and does not restore: {str(restored)[:80]}")
+            found = str(error)
+        is_listed = any(
+            each.id == backup.id for each in (*policy.good(self._cloud.records(BackupRecord)), *self._pinned)
+        )
+        if is_listed and found != blocks_of(self._pool.snapshots[operations.snapshot_id(backup.id, 0)]):
+            raise Violation(f"backup {backup.id} is listed or pinned, and does not restore: {str(found)[:120]}")
 
     async def check_healed(self) -> None:
         with small_blocks():
             for backup in self._cloud.records(BackupRecord):
                 try:
-                    if backup.state is BackupState.AVAILABLE:
+                    if backup.state is BackupState.AVAILABLE or backup.id in {each.id for each in self._pinned}:
                         await self._check_restore(backup)
                 except TryAgain as error:
                     raise Unsettled(str(error)) from error
 
 
-def _is_block(_: Side, operation: Any) -> bool:
-    return b"/blocks/" in getattr(operation, "key", b"")
+def _is_data(_: Side, operation: Any) -> bool:
+    return any(prefix in getattr(operation, "key", b"") for prefix in (b"/blocks/", b"/data/"))
 
 
 class Routed:
-    """A `BackupStore` that hands each call to `request`."""
+    """A `BackupStore` that hands each call to `request`, and gives the other site a copy of what it stores."""
 
-    def __init__(self, request: Callable[[str, Callable[[StoreBackups], Awaitable[Any]]], Awaitable[Any]]) -> None:
+    def __init__(
+        self, request: Callable[[str, Callable[[StoreBackups], Awaitable[Any]]], Awaitable[Any]], other_site: OtherSite
+    ) -> None:
+        self.in_force = PLAIN
         self._request = request
+        self._other_site = other_site
 
     def __getattr__(self, method: str) -> Callable[..., Awaitable[Any]]:
         def call(name: str, *more: Any, **options: Any) -> Awaitable[Any]:
             return self._request(f"{method} {name}", lambda objects: getattr(objects, method)(name, *more, **options))
 
         return call
+
+    async def put(self, name: str, data: bytes, **options: Any) -> None:
+        await self._request(f"put {name}", lambda objects: objects.put(name, data, **options))
+        self._other_site.objects.setdefault(name, data)
+
+    async def current_key(self) -> BackupKey:
+        return self.in_force
+
+    async def key(self, key_id: str) -> BackupKey:
+        return next(key for key in (PLAIN, *KEYS) if key.id == key_id)
 
 
 # --------------------------------------------------------------------------------------------------------------- canaries
@@ -317,22 +367,48 @@ def future_is_newest() -> Iterator[None]:
 
 @contextmanager
 def any_replica_vouches_for_a_block() -> Iterator[None]:
-    """A block that can be read is not stored again, and a minority's answer counts."""
+    """In format 1, a block that can be read is not stored again, and a minority's answer counts."""
     write_disk = Repository.write_disk
-    digests = {sha256(bytes([value + 1]) * BLOCK_BYTES).digest() for value in range(BLOCK_VALUES)}
 
-    async def write(self: Repository, *arguments: Any, reusable: object = ()) -> repository.Written:
-        return await write_disk(self, *arguments, reusable=digests)
+    class Everything:
+        def __contains__(self, digest: bytes) -> bool:
+            return True
 
-    with patch.object(Repository, "write_disk", write), patch.object(backup_store, "_certain", lambda info: info):
+    async def write(self: Repository, *arguments: Any, reusable: object = ()) -> Any:
+        return await write_disk(self, *arguments, reusable=Everything())
+
+    with (
+        patch.object(Repository, "write_disk", write),
+        patch.object(backup_store, "_certain", lambda info: info),
+        patch.object(Backups, "_upgrade", Backups._lose_tracking),
+    ):
+        yield
+
+
+@contextmanager
+def only_shared_pages_protect() -> Iterator[None]:
+    """The collector does not look into the remaining backups' own pages."""
+    by_place = collector._by_place
+    with patch.object(collector, "_by_place", lambda *pages: [(dead, []) for dead, _ in by_place(*pages)]):
+        yield
+
+
+@contextmanager
+def pins_are_ignored() -> Iterator[None]:
+    """A deleted backup's data goes although a disk still fetches it."""
+
+    async def pinned(self: Repository) -> set[str]:
+        return set()
+
+    with patch.object(Repository, "pinned", pinned):
         yield
 
 
 AREA = Area(
     Backups,
-    busy_s=30.0,
+    busy_s=70.0,
     kinds=("a machine is cut off", "the network is cut in two", "a link is cut one way", "a process is killed"),
-    fault_intervals_s=(3.0, 8.0),
+    fault_intervals_s=(6.0, 20.0),
     shape=lambda shape, random: replace(small(shape, random), daemons=()),
     canaries=(
         Canary(
@@ -348,7 +424,15 @@ AREA = Area(
             (3,),
             replaced=any_replica_vouches_for_a_block,
             kinds=MILD,
-            focus={"split blocks": True},
+            focus={"split blocks": True, "format 5": False, "take over": False},
         ),
+        Canary(
+            "a shared patch is collected",
+            (1,),
+            replaced=only_shared_pages_protect,
+            kinds=MILD,
+            focus={"split blocks": False, "format 5": True},
+        ),
+        Canary("a pin keeps nothing", (1,), replaced=pins_are_ignored, kinds=MILD, focus={"split blocks": False}),
     ),
 )
