@@ -81,6 +81,7 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     if isinstance(source, ServerRecord):
         described = await job.tools.database.transact(lambda c: description.describe(c, source, inventory))
         described[boot_test.SIGN] = await boot_test.sign_of_life(hypervisor, source.id)
+    await job.tools.database.transact(job.fenced)  # a successor may be reading the snapshots by now
     untracked = []
     for index, disk in enumerate(disks):
         await hypervisor.delete_disk(snapshot_id(backup.id, index))
@@ -179,12 +180,10 @@ async def export_backup(job: Job) -> Outcome:
 
 
 async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
-    """The uuids of the backup's snapshots, if the pool takes them at one instant. Raises TryAgain if one is missing.
+    """Return the uuids of the backup's snapshots. Raises TryAgain if one is missing.
 
     A stalled earlier attempt can replace the snapshots at any time, so the export compares their uuids before and after.
     """
-    if instant_verbs(job.tools.pools.hypervisor(job.task.data.pool)) is None:
-        return set()
     ids = {read_disk_id(job, backup, index) for index in range(len(backup.disks))}
     inventory = await job.tools.pools.poll(job.task.data.pool, fresh=True)
     if len(uuids := {disk.uuid for disk in inventory.disks if disk.disk_id in ids}) < len(ids):
