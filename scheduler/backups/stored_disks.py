@@ -111,6 +111,8 @@ class BackupImage:
     block_count: int
     open_disk: Callable[[], Awaitable[StoredDisk]]
     format: ImageFormat = "vhd"
+    for_hosts: bool = False
+    """Whether hosts may be asked to fetch it. They may once the upgrade is finished."""
 
     @property
     def size_bytes(self) -> int:
@@ -176,13 +178,24 @@ async def find_damage(disk: StoredDisk, progress: Progress) -> Damage | None:
     return None
 
 
+class _Differs(Exception):
+    """Ends a comparison."""
+
+
 async def has_content(disk: StoredDisk, blocks: Blocks) -> bool:
     """Tell whether these blocks, with zeros between them, are the backup's disk."""
     count = 0
-    async with aclosing(blocks):
-        async for index, data in blocks:
-            if data != vhd.ZEROS:
-                if not await disk.matches(index, data):
-                    return False
-                count += 1
+
+    async def compare(block: tuple[int, bytes]) -> None:
+        nonlocal count
+        index, data = block
+        if data != vhd.ZEROS:
+            if not await disk.matches(index, data):
+                raise _Differs
+            count += 1
+
+    try:
+        await for_each(compare, blocks)
+    except _Differs:
+        return False
     return count == disk.block_count

@@ -109,24 +109,29 @@ class NbdClient:
         """Make what was written durable."""
         await self._ask(_FLUSH, 0, 0)
 
-    async def blocks_with(self, context: str, flag: int, block_bytes: int, *, is_set: bool = True) -> list[int]:
-        """The indexes of the blocks in which any byte has that flag, or lacks it; ascending."""
+    async def blocks_with(
+        self, context: str, flag: int, block_bytes: int, *, is_set: bool = True, first: int = 0, end: int | None = None
+    ) -> list[int]:
+        """The indexes of the blocks in which any byte has that flag, or lacks it; ascending, from `first` to `end`."""
         if context not in self._contexts:
             raise Refused(f"{self._where} does not know {context}")
         found: list[int] = []
-        offset = 0
-        while offset < self.size_bytes:
-            chunks = await self._ask(_BLOCK_STATUS, offset, min(_STATUS_BYTES_MAX, self.size_bytes - offset))
+        offset = first * block_bytes
+        limit = self.size_bytes if end is None else min(self.size_bytes, end * block_bytes)
+        while offset < limit:
+            chunks = await self._ask(_BLOCK_STATUS, offset, min(_STATUS_BYTES_MAX, limit - offset))
             extents = b"".join(
                 body[4:] for kind, body in chunks if (kind, body[:4]) == (_STATUS, self._contexts[context])
             )
             if not extents:
                 raise Refused(f"{self._where} reports no extent at byte {offset}")
             for length, flags in struct.iter_unpack(">II", extents):
-                end = min(offset + length, self.size_bytes)
-                if bool(flags & flag) == is_set and end > offset:
-                    found += range(max(offset // block_bytes, found[-1] + 1 if found else 0), -(-end // block_bytes))
-                offset = end
+                stop = min(offset + length, limit)
+                if bool(flags & flag) == is_set and stop > offset:
+                    found += range(max(offset // block_bytes, found[-1] + 1 if found else 0), -(-stop // block_bytes))
+                offset = stop
+            if found:  # the rest of a block that is found needs no request
+                offset = max(offset, (found[-1] + 1) * block_bytes)
         return found
 
     async def _ask(self, command: int, offset: int, length: int, data: bytes = b"") -> list[tuple[int, bytes]]:

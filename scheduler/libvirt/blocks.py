@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
+from typing import Final
 
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks
 from scheduler.drivers.nbd import ALLOCATION, READS_AS_ZEROS, NbdClient
 from scheduler.libvirt.calls.disks import OpenDisk
 from scheduler.libvirt.wire import Agent, Call
+
+_GRAIN_BYTES: Final = 64 << 10
+"""A qcow2 cluster: smaller runs of zeros save no space."""
+_ZEROS: Final = bytes(_GRAIN_BYTES)
 
 
 @asynccontextmanager
@@ -25,9 +30,9 @@ async def opened_disk(agent: Agent, sr: str, disk_id: str) -> AsyncIterator[NbdC
         yield client
 
 
-async def allocated_blocks(client: NbdClient) -> list[int]:
-    """The indexes of the blocks that the storage does not know to be zeros."""
-    return await client.blocks_with(ALLOCATION, READS_AS_ZEROS, BLOCK_BYTES, is_set=False)
+async def allocated_blocks(client: NbdClient, first: int = 0, end: int | None = None) -> list[int]:
+    """The indexes of the blocks that the storage does not know to be zeros: all, or those in a range."""
+    return await client.blocks_with(ALLOCATION, READS_AS_ZEROS, BLOCK_BYTES, is_set=False, first=first, end=end)
 
 
 async def data_blocks(client: NbdClient) -> list[int]:
@@ -50,3 +55,13 @@ async def read_blocks(client: NbdClient, indexes: Sequence[int]) -> Blocks:
     """Yield the index and data of each of these blocks, in this order. A short block is padded with zeros."""
     for index in indexes:
         yield index, (await read_block(client, index)).ljust(BLOCK_BYTES, b"\0")
+
+
+def data_runs(data: bytes) -> list[tuple[int, int]]:
+    """Start and end of each part that is not zeros, in whole grains."""
+    runs: list[tuple[int, int]] = []
+    for start in range(0, len(data), _GRAIN_BYTES):
+        end = min(start + _GRAIN_BYTES, len(data))
+        if not data.startswith(_ZEROS[: end - start], start):
+            runs.append((runs.pop()[0] if runs and runs[-1][1] == start else start, end))
+    return runs

@@ -158,7 +158,9 @@ def pack(value: Any, kind: Any = None) -> bytes:
 
 def unpack(data: bytes, kind: Any) -> Any:
     """The reverse of `pack`. Unknown fields are ignored."""
-    return None if kind in (None, type(None)) else CONVERTER.structure(msgpack.unpackb(data), kind)
+    if kind in (None, type(None)):
+        return None
+    return CONVERTER.structure(msgpack.unpackb(data, strict_map_key=False), kind)
 
 
 def pack_error(error: HypervisorError) -> bytes:

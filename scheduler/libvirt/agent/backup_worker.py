@@ -8,7 +8,7 @@ inherits the socket. An idle worker ends, and a connection that arrives meanwhil
 
 Invariants:
 - At most one worker runs, and it ends with the agent.
-- A worker that fails is a TryAgain that says so. It never looks like a silent host.
+- A worker that fails is a TryAgain that says so. It never looks like a silent host. One that hangs is killed.
 """
 
 from __future__ import annotations
@@ -59,6 +59,7 @@ class BackupWorker:
         self._path = folder / SOCKET
         self._command = command
         self._start = _Start()
+        self._process: subprocess.Popen[bytes] | None = None
 
     async def require_running(self) -> None:
         """Start the worker unless it runs. Raises Refused with the code NO_WORKER, and TryAgain."""
@@ -78,12 +79,17 @@ class BackupWorker:
     ) -> A:
         """Return the worker's answer. For `send`, see `Agent.call_with`. Raises HypervisorError."""
         await self.require_running()
+        process = self._process
         try:
             return await self._agent.call_with(call, send, progress)
         except Unreachable as error:
             if error.code != NO_ANSWER:
                 raise
-            raise TryAgain(f"the backup worker of host {self._agent.name} has ended or hangs; see its log") from error
+            hangs = isinstance(error.__cause__, trio.TooSlowError)
+            if hangs and process is not None:
+                process.kill()
+            what = "did not answer, and was ended" if hangs else "has ended; see its log"
+            raise TryAgain(f"the backup worker of host {self._agent.name} {what}") from error
 
     async def run(self) -> None:
         """Run a worker whenever one is needed, until cancelled. Raises nothing."""
@@ -118,6 +124,7 @@ class BackupWorker:
             process, control = _spawn(command, listener.socket.fileno())
         except OSError as error:
             return error.strerror or str(error)
+        self._process = process
         try:
             with control:
                 word = await _first_word(control)

@@ -15,13 +15,16 @@ from scheduler.backups.repository import BackupStore
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import SchedulerError
 from scheduler.libvirt.agent.channel import Channel, Handler, answer
+from scheduler.libvirt.backup_worker import transfers
 from scheduler.libvirt.backup_worker.worker import Worker, WorkerHandlers
 from scheduler.libvirt.wire import Access, Call, first_error
 
 IDLE_S: Final = 600.0
 """Longer than the pause between frequent backups, which would otherwise pay for a start each time."""
 
-HANDLERS: Final[WorkerHandlers] = {}
+HANDLERS: Final[WorkerHandlers] = {
+    **transfers.HANDLERS,
+}
 
 
 async def serve(

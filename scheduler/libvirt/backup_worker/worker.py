@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import trio
 
-from scheduler.backups.repository import BackupStore
+from scheduler.backups.repository import Repository
+from scheduler.backups.store import BackupStore
+from scheduler.backups.stored_disks import DiskOrigin, StoredDisk
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.agent.channel import Handler
 from scheduler.libvirt.wire import Access, Call
+
+DISKS_KEPT: Final = 16
+"""Each keeps its last pages, of up to 12 MiB."""
 
 
 class Worker:
@@ -22,8 +27,22 @@ class Worker:
         self.access = access
         self.store = store
         self.nursery = nursery
+        self._disks: dict[DiskOrigin, StoredDisk] = {}
         self._user_count = 0
         self._used_s = trio.current_time()
+
+    async def stored_disk(self, origin: DiskOrigin) -> StoredDisk:
+        """Open a backup's disk for reads from any replica, or return the one that was opened before.
+
+        Raises Damaged, MissingKey, TryAgain.
+        """
+        disk = self._disks.pop(origin, None)
+        if disk is None:
+            disk = await Repository(self.store, origin.source_id).open_disk(origin.backup_id, origin.disk_index)
+        self._disks[origin] = disk
+        if len(self._disks) > DISKS_KEPT:
+            del self._disks[next(iter(self._disks))]
+        return disk
 
     @contextmanager
     def busy(self) -> Iterator[None]:

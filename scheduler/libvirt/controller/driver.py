@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from scheduler.backups.host_transfers import TransferVerbs
 from scheduler.drivers.capabilities import ConsoleVerbs, ProgramVerbs, RevertVerbs, SerialVerbs
 from scheduler.drivers.changes import ChangeVerbs
 from scheduler.drivers.checks import CheckVerbs
@@ -33,6 +34,7 @@ from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.controller.hosts import Hosts, Member
 from scheduler.libvirt.controller.takeover import Takeover
 from scheduler.libvirt.controller.verbs.adoption import Adoptions
+from scheduler.libvirt.controller.verbs.backup_transfers import BackupTransfers
 from scheduler.libvirt.controller.verbs.backups import Backups
 from scheduler.libvirt.controller.verbs.building import Building
 from scheduler.libvirt.controller.verbs.changes import Changes
@@ -92,6 +94,7 @@ class LibvirtPool:
         self.disowning = Adoptions(self.hosts)
         self.fencing = self.failover = Takeover(self.hosts)
         self.backups = Backups(self.hosts, self.volumes)
+        self.backup_transfers: TransferVerbs = BackupTransfers(self.hosts)
         self.imports: ImportVerbs = Imports(self.hosts)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)

@@ -39,7 +39,7 @@ from scheduler.lifecycle.backups.operations import Source, repository_of, scratc
 from scheduler.lifecycle.backups.pruning import PRUNE_AGAIN_S as PRUNE_AGAIN_S
 from scheduler.lifecycle.backups.pruning import prune_backups as prune_backups
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
-from scheduler.lifecycle.backups.transfers import assert_restored
+from scheduler.lifecycle.backups.transfers import assert_restored, backup_image
 from scheduler.lifecycle.backups.transfers import part_of as part_of
 from scheduler.pools.storage_choice import saved_type
 from scheduler.records import store
@@ -291,7 +291,7 @@ async def _restore_disks(job: Job, manifest: Manifest) -> None:
         if room < disk.size_bytes:
             raise NextSr(f"no storage has {disk.size_bytes:,} bytes free for a test restore of disk {disk.name}")
         hypervisor = job.tools.pools.hypervisor(job.tools.pools.pool_of_sr(sr_id))
-        image = repository_of(job.tools, manifest.record).image(manifest, index)
+        image = backup_image(job.tools, manifest, index)
         spec = DiskSpec(scratch_id(job.task, index), f"test of {manifest.record.name}", disk.size_bytes, sr_id, image)
         await hypervisor.create_disk(spec, part_of(job.progress, index, len(manifest.record.disks)))
         await assert_restored(job.tools, hypervisor, spec.disk_id, manifest, index)

@@ -34,9 +34,9 @@ from scheduler.lifecycle.actions.changes import Subject, configure_restored
 from scheduler.lifecycle.actions.server_power import TURN_POLL_S, start_again
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.backups.description import config_drive_id
-from scheduler.lifecycle.backups.operations import repository_of, scratch_id
+from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
-from scheduler.lifecycle.backups.transfers import assert_restored
+from scheduler.lifecycle.backups.transfers import assert_restored, backup_image
 from scheduler.lifecycle.volumes.volume_limits import apply_limits
 from scheduler.lifecycle.volumes.volume_operations import delete_volume
 from scheduler.records import store
@@ -76,7 +76,7 @@ async def fill_disks(job: Job) -> Outcome:
             raise Gone(f"the pool does not have disk {disk.name} any more; restore to a new server or volume")
         if old.size_bytes < disk.size_bytes:
             raise RequestError(f"disk {disk.name} of the backup has {disk.size_bytes:,} bytes; grow {old.name} first")
-        image = repository_of(job.tools, manifest.record).image(manifest, index)
+        image = backup_image(job.tools, manifest, index)
         scratch = scratch_id(job.task, index)
         specs[index] = DiskSpec(scratch, old.name, old.size_bytes, old.sr, image, copies=old.copies, stands_for=disk_id)
         if specs[index].disk_id not in present and not take_room_beside(room, old):

@@ -39,8 +39,8 @@ from scheduler.errors import NoValidHost
 from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle.backups.description import saved_first_boot
-from scheduler.lifecycle.backups.operations import repository_of, scratch_id
-from scheduler.lifecycle.backups.transfers import assert_restored
+from scheduler.lifecycle.backups.operations import scratch_id
+from scheduler.lifecycle.backups.transfers import assert_restored, backup_image
 from scheduler.placement.claim import Claim
 from scheduler.placement.request import OFF_RING, Disk, Flavor, ServerRequest
 from scheduler.pools.links import MIB
@@ -145,10 +145,10 @@ def _spec(job: Job, manifest: Manifest, claim: Claim) -> ServerSpec:
     The server gets a config drive, or cloud-init would search the network. User data has run, and is left out.
     """
     record, fields, srs = manifest.record, manifest.server["fields"], {each.disk_id: each.sr_id for each in claim.disks}
-    name, repository = f"test of {record.name}", repository_of(job.tools, record)
+    name = f"test of {record.name}"
     specs = []
     for index, disk in enumerate(record.disks):
-        key, content = scratch_id(job.task, index), repository.image(manifest, index)
+        key, content = scratch_id(job.task, index), backup_image(job.tools, manifest, index)
         specs.append(DiskSpec(key, name, disk.size_bytes, srs[key], content, stands_for=disk.disk_id))
     root, *disks = specs
     if saved := saved_first_boot(manifest, claim.owner):

@@ -24,6 +24,7 @@ from scheduler.drivers.hypervisor import Gone, ImageSource, PoolInventory
 from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import repository_of
+from scheduler.lifecycle.backups.transfers import backup_image
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.reconcile import LOST, owner_lost
 from scheduler.lifecycle.observed.store_audit import MISSING
@@ -260,8 +261,8 @@ async def disk_images(job: Job) -> dict[str, ImageSource]:
     images: dict[str, ImageSource] = {}
     for disk_id, backup_id, index in job.data(BuildData).contents:
         backup = await job.tools.database.look_up(partial(_backup, backup_id))
-        repository = repository_of(job.tools, backup)
-        images[disk_id] = repository.image(await repository.read_manifest(backup_id, certain=False), index)
+        manifest = await repository_of(job.tools, backup).read_manifest(backup_id, certain=False)
+        images[disk_id] = backup_image(job.tools, manifest, index)
     return images
 
 

@@ -17,6 +17,7 @@ from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.notes import check_overwritable
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
+from scheduler.lifecycle.backups.transfers import backup_image
 from scheduler.lifecycle.volumes.volume_operations import idle_volume, type_id_of
 from scheduler.networks.operations.hosts import candidates
 from scheduler.pools.links import Pools
@@ -58,7 +59,7 @@ async def restored_image(job: Job) -> ImageSource | None:
     if not job.data(NewDiskData).backup:
         return None
     manifest = await read_manifest(job)
-    return repository_of(job.tools, manifest.record).image(manifest, job.data(NewDiskData).disk_index)
+    return backup_image(job.tools, manifest, job.data(NewDiskData).disk_index)
 
 
 def disk_indexes(backup: BackupRecord, names: Sequence[str]) -> list[int]:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import socket
 import uuid
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -21,8 +22,8 @@ from scheduler.libvirt.agent.disks.merging import merge_briefly
 from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage import qemu
-from scheduler.libvirt.agent.storage.base import Storage, opened, require_seen
-from scheduler.libvirt.agent.storage.content import SECTOR_BYTES, Content, copied, fill, uploaded
+from scheduler.libvirt.agent.storage.base import QemuImage, Storage, opened, require_seen
+from scheduler.libvirt.agent.storage.content import SECTOR_BYTES, Content, Fetched, copied, fill, uploaded
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import label
 from scheduler.libvirt.agent.storage.ring import RingStorage
@@ -51,10 +52,10 @@ async def open_local_storage(host: Host) -> None:
     host.storages[sr] = Directory(path, sr, f"{host.name}-local", host.uuid, shared=False)
 
 
-async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None:
+async def make_disk(host: Host, call: MakeDisk, channel: Channel, fetched: Fetched | None = None) -> Disk | None:
     disk, storage = call.disk, host.storage(call.disk.sr)
     async with AsyncExitStack() as stack:
-        content: Content | None = None
+        content: Content | Fetched | None = fetched
         if (source := call.copy_of) is not None:  # before the lock, since the source takes its server's
             agent = Agent(source.host_name, source.address, host.access)
             content = await copied(await stack.enter_async_context(opened_disk(agent, source.sr, source.disk_id)))
@@ -115,7 +116,7 @@ async def _from_cache(host: Host, storage: Directory, call: MakeDisk, channel: C
 async def make_filled(
     storage: Storage,
     disk: Disk,
-    content: Content | None,
+    content: Content | Fetched | None,
     progress: Progress,
     *,
     is_new: bool = False,
@@ -232,26 +233,48 @@ async def _is_a_domain(host: Host, name: str) -> bool:
 
 
 async def open_disk(host: Host, call: OpenDisk, channel: Channel) -> None:
-    """See `OpenDisk`. A disk that its server could write to stays locked, so that the server does not start meanwhile."""
-    async with AsyncExitStack() as stack:
-        locks = await stack.enter_async_context(AsyncExitStack())
-        disk = await locks.enter_async_context(host.locked_with_original(call.sr, call.disk_id))
+    async with opened_for_reading(host, call.sr, call.disk_id) as (image, unlock), qemu.served(image) as server:
+        await unlock()
+        await relay(_probed(await channel.tunnel()), server)
+
+
+@asynccontextmanager
+async def opened_for_reading(
+    host: Host, sr: str, disk_id: str
+) -> AsyncIterator[tuple[QemuImage, Callable[[], Awaitable[None]]]]:
+    """Yield the image of a disk that no server writes to, and what to call once it is open. Raises Gone, WrongState.
+
+    That call unlocks a snapshot. Any other disk stays locked, so that its server does not start meanwhile.
+    """
+
+    async def unlock() -> None:
+        if disk.snapshot_of:
+            await locks.aclose()
+
+    async with AsyncExitStack() as locks:
+        disk = await locks.enter_async_context(host.locked_with_original(sr, disk_id))
         if disk.unfinished:
             raise WrongState(f"disk {disk.name} is not finished")
         if await host.writing(disk) is not None:
             raise WrongState(f"a running server writes to disk {disk.name}; take a snapshot first")
-        await serve_disk(host, disk, channel, locks if disk.snapshot_of else None)
+        async with _being_read(host, disk) as image:
+            yield image, unlock
 
 
-async def serve_disk(host: Host, disk: Disk, channel: Channel, locks: AsyncExitStack | None = None) -> None:
-    """Join the caller to a read-only NBD server. `locks` are released once that has the disk open."""
+async def serve_disk(host: Host, disk: Disk, channel: Channel) -> None:
+    """Join the caller to a read-only NBD server."""
+    async with _being_read(host, disk) as image, qemu.served(image) as server:
+        await relay(_probed(await channel.tunnel()), server)
+
+
+@asynccontextmanager
+async def _being_read(host: Host, disk: Disk) -> AsyncIterator[QemuImage]:
+    """Yield a disk's image. The disk can't be deleted meanwhile."""
     key = disk.sr, disk.disk_id
     host.readers[key] += 1
     try:
-        async with opened(host.storage(disk.sr), disk) as image, qemu.served(image) as server:
-            if locks is not None:
-                await locks.aclose()
-            await relay(_probed(await channel.tunnel()), server)
+        async with opened(host.storage(disk.sr), disk) as image:
+            yield image
     finally:
         host.readers[key] -= 1
         if not host.readers[key]:

@@ -22,6 +22,7 @@ from xml.etree.ElementTree import Element
 import libvirt
 
 from scheduler.drivers.hypervisor import TryAgain
+from scheduler.libvirt.calls.ring import Export
 from scheduler.libvirt.model import Disk, SrReport
 
 if TYPE_CHECKING:
@@ -52,6 +53,8 @@ class QemuImage:
 
     options: str
     arguments: tuple[str, ...] = ()
+    export: Export | None = None
+    """Where an NBD client reaches the disk without QEMU, if it can."""
 
 
 class Storage(Protocol):

@@ -9,7 +9,7 @@ every kind of storage. Zeros are left out, since a new disk reads as zeros.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, TypeAlias
@@ -22,12 +22,10 @@ from scheduler.images.head import HEAD_BYTES, disk_bytes
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage
 from scheduler.libvirt.blocks import allocated_blocks, read_block
+from scheduler.libvirt.blocks import data_runs as data_runs
 from scheduler.libvirt.calls.disks import Upload
 
 SECTOR_BYTES: Final = 512
-_GRAIN_BYTES: Final = 64 << 10
-"""A qcow2 cluster: smaller runs of zeros save no space."""
-_ZEROS: Final = bytes(_GRAIN_BYTES)
 
 Extents: TypeAlias = AsyncGenerator[tuple[int, bytes], None]
 """Offset and data."""
@@ -40,6 +38,14 @@ class Content:
     size_bytes: int
     data_bytes: int
     extents: Extents
+
+
+@dataclass(frozen=True)
+class Fetched:
+    """A disk of `size_bytes` that another process writes. `write` does for it what `fill` does."""
+
+    size_bytes: int
+    write: Callable[[QemuImage, Progress], Awaitable[None]]
 
 
 async def uploaded(upload: Upload, pieces: AsyncIterator[bytes]) -> Content:
@@ -111,8 +117,11 @@ async def copied(source: NbdClient) -> Content:
     return Content(source.size_bytes, len(indexes) * BLOCK_BYTES, extents())
 
 
-async def fill(image: QemuImage, content: Content, progress: Progress) -> None:
+async def fill(image: QemuImage, content: Content | Fetched, progress: Progress) -> None:
     """Write content, durably, to a disk that reads as zeros. Raises NextSr if the storage is full."""
+    if isinstance(content, Fetched):
+        await content.write(image, progress)
+        return
     async with qemu.served(image, writable=True) as stream, aclosing(NbdClient(stream, "the new disk")) as target:
         await target.handshake("", None)
         done_bytes = 0
@@ -123,13 +132,3 @@ async def fill(image: QemuImage, content: Content, progress: Progress) -> None:
                 done_bytes += len(data)
                 progress(min(1.0, done_bytes / max(1, content.data_bytes)))
         await target.flush()
-
-
-def data_runs(data: bytes) -> list[tuple[int, int]]:
-    """Start and end of each part that is not zeros, in whole grains."""
-    runs: list[tuple[int, int]] = []
-    for start in range(0, len(data), _GRAIN_BYTES):
-        end = min(start + _GRAIN_BYTES, len(data))
-        if not data.startswith(_ZEROS[: end - start], start):
-            runs.append((runs.pop()[0] if runs and runs[-1][1] == start else start, end))
-    return runs

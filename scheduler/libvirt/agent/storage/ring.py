@@ -143,7 +143,8 @@ class RingStorage:
         export = await self.call(ExportRingDisk(disk.disk_id, server_id))
         options = {"driver": "nbd", "server.type": "unix", "server.path": export.socket, "export": export.name}
         options["reconnect-delay"] = str(RECONNECT_S)
-        return QemuImage("driver=raw" + "".join(f",file.{k}={v.replace(',', ',,')}" for k, v in options.items()))
+        text = "".join(f",file.{name}={value.replace(',', ',,')}" for name, value in options.items())
+        return QemuImage(f"driver=raw{text}", export=export)
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
         await self.call(GrowRingDisk(disk, size_bytes))

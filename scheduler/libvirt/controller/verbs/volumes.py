@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TypeAlias
 
+from scheduler.backups.host_transfers import NoWorker
+from scheduler.backups.stored_disks import BackupImage
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, VhdImage
 from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, ImageSource, Progress, Refused, TryAgain
 from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.blocks import allocated_blocks, data_blocks, opened_disk, read_block, read_blocks
+from scheduler.libvirt.calls.backup_data import RestoreDisk
 from scheduler.libvirt.calls.disks import GrowDisk, MakeDisk, Source, Upload
 from scheduler.libvirt.controller.hosts import Hosts
+from scheduler.libvirt.controller.verbs.backup_transfers import worker_errors
 from scheduler.libvirt.controller.verbs.ring import Ring
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk
@@ -83,6 +87,10 @@ class Volumes:
                 sent = replace(call, upload=Upload(image.format, image.size_bytes))
                 return await send(sent, progress, pieces)
 
+        if isinstance(image, BackupImage) and image.for_hosts and not call.image_id:
+            restore = RestoreDisk(call, image.origin, image.disk_bytes)
+            with suppress(NoWorker), worker_errors(restore):
+                return await send(restore, progress)
         if not call.image_id:
             return await upload()
         if made := await send(call):
