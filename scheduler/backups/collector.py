@@ -10,7 +10,8 @@ Invariants:
 - The manifests are deleted before any of their objects.
 - Every manifest in the store protects its objects, also one that has no record: the database may be older than the store.
 - An object is deleted only after the caller has confirmed that no backup or recovery of the source has begun meanwhile.
-- If a page of a recorded backup can't be read, nothing that it might name is deleted.
+- If a page of a recorded backup can't be read, nothing that it might name is deleted. One of a backup that is known to be
+  damaged, or has no record, names nothing: else it would stop all collection until that backup expires.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import TypeVar
 import trio
 
 from scheduler.backups import tree
-from scheduler.backups.errors import Damaged, Missing
+from scheduler.backups.errors import Damaged
 from scheduler.backups.manifest import Manifest
 from scheduler.backups.parallel import for_each
 from scheduler.backups.repository import Repository
@@ -50,7 +51,8 @@ class _Page:
     ref: Ref
     index: int
     reader: TreeReader
-    is_recorded: bool
+    recorded_as: str
+    """The name of a recorded backup that has it, or empty."""
 
 
 class Collector:
@@ -72,14 +74,18 @@ class Collector:
 
     async def free(self, deleted: Sequence[Manifest]) -> Collected:
         """Delete the objects of these deleted backups of format 2 that no other backup has."""
-        remaining: list[_Page] = []
+        manifests: list[Manifest] = []
 
         async def note(manifest: Manifest) -> None:
-            remaining.extend(await self._branches(manifest))
+            if manifest.has_trees:
+                manifests.append(manifest)
 
         await self._for_each_manifest(note)
+        newest = max(manifest.number for manifest in deleted)
+        deciding = await trio.to_thread.run_sync(_deciding, manifests, self._recorded, newest)
+        remaining = [page for manifest in deciding for page in await self._branches(manifest)]
         dead = [page for manifest in deleted for page in await self._branches(manifest)]
-        for dead_branches, live_branches in _by_place(dead, remaining):
+        for dead_branches, live_branches in await trio.to_thread.run_sync(_by_place, dead, remaining):
             dead_leaves = await self._below(dead_branches, _leaves, is_dead=True)
             live_leaves = await self._below(live_branches, _leaves)
             for dead_pages, live_pages in _by_place(dead_leaves, live_leaves):
@@ -107,7 +113,7 @@ class Collector:
             branches.extend(await self._branches(manifest))
 
         await self._for_each_manifest(keep)
-        for branch_pages in _grouped(branches).values():
+        for branch_pages in (await trio.to_thread.run_sync(_grouped, branches)).values():
             leaves = await self._below(branch_pages.values(), _leaves)
             for leaf_pages in _grouped(leaves).values():
                 patches = await self._below(leaf_pages.values(), _patches)
@@ -121,11 +127,14 @@ class Collector:
         return Collected(self._freed_bytes, self._locked_bytes, self._is_clean, kept_bytes)
 
     async def _for_each_manifest(self, work: Callable[[Manifest], Awaitable[None]]) -> None:
-        """Read the manifests that are listed or recorded, one at a time: those of format 1 are large."""
+        """Read the manifests that are listed or recorded. They are not kept, since those of format 1 are large."""
         prefix = self._repository.manifest_prefix
         listed = {name.removeprefix(prefix) for name in await self._store.names(prefix)}
-        for backup_id in sorted(listed | self._recorded):
+
+        async def read(backup_id: str) -> None:
             await work(await self._repository.read_manifest(backup_id))
+
+        await for_each(read, sorted(listed | self._recorded))
 
     async def _branches(self, manifest: Manifest) -> list[_Page]:
         if not manifest.has_trees:
@@ -133,18 +142,13 @@ class Collector:
         if manifest.key_id not in self._readers:
             self._readers[manifest.key_id] = await self._repository.tree_reader(manifest, certain=True)
         reader = self._readers[manifest.key_id]
-        is_recorded = manifest.record.id in self._recorded
-        return [
-            _Page(ref, index, reader, is_recorded) for disk in manifest.trees for index, ref in disk.branches.items()
-        ]
+        name = manifest.record.name if manifest.record.id in self._recorded else ""
+        return [_Page(ref, index, reader, name) for disk in manifest.trees for index, ref in disk.branches.items()]
 
     async def _below(
         self, pages: Iterable[_Page], read: Callable[[_Page], Awaitable[list[P]]], *, is_dead: bool = False
     ) -> list[P]:
-        """Return what these pages name.
-
-        A manifest that a stalled write has brought back after its deletion may lack pages. It must not stop all collection.
-        """
+        """Return what these pages name."""
         found: list[P] = []
         for page in pages:
             try:
@@ -152,8 +156,8 @@ class Collector:
             except Damaged as error:
                 if is_dead:
                     self._is_clean = False
-                elif page.is_recorded or not isinstance(error, Missing):
-                    raise
+                elif page.recorded_as:
+                    raise Damaged(f"backup {page.recorded_as} is damaged: {error}") from error
         return found
 
     def _sizes(self, refs: Iterable[Ref]) -> dict[str, int]:
@@ -167,12 +171,25 @@ class Collector:
                 self._locked_bytes += sizes[name]
                 self._is_clean = False
 
-        await for_each(delete, sorted(sizes))
+        await for_each(delete, sizes)
+
+
+def _deciding(remaining: Sequence[Manifest], recorded: Collection[str], newest: int) -> list[Manifest]:
+    """Return the backups that together have every remaining object with a number up to `newest`.
+
+    A later backup has such objects only from its base. So it need not be looked at while a recorded backup has the base's
+    trees. Of a thousand backups in a row, only the first is left.
+    """
+    lowest: dict[bytes, int] = {}
+    for manifest in sorted(remaining, key=lambda each: -each.number):
+        if manifest.record.id in recorded:
+            lowest[manifest.trees_digest()] = manifest.number
+    return [each for each in remaining if each.number <= max(newest, lowest.get(each.base_digest, each.number))]
 
 
 async def _leaves(page: _Page) -> list[_Page]:
     branch = await page.reader.branch(page.ref, page.index)
-    return [_Page(ref, index, page.reader, page.is_recorded) for index, ref in branch.items()]
+    return [_Page(ref, index, page.reader, page.recorded_as) for index, ref in branch.items()]
 
 
 async def _patches(page: _Page) -> list[Ref]:
@@ -182,7 +199,7 @@ async def _patches(page: _Page) -> list[Ref]:
 def _grouped(pages: Iterable[_Page]) -> dict[int, dict[tuple[str, bytes], _Page]]:
     """Group pages by their place, and keep one of each name: a recorded backup's, if there is one."""
     groups: dict[int, dict[tuple[str, bytes], _Page]] = {}
-    for page in sorted(pages, key=lambda each: (each.index, each.is_recorded)):
+    for page in sorted(pages, key=lambda each: (each.index, each.recorded_as)):
         groups.setdefault(page.index, {})[page.ref.writer, page.ref.tag] = page
     return groups
 

@@ -60,6 +60,8 @@ class Manifest:
     number         one more than that of its base
     locks          which of its objects are locked until when
     verified_to    where the share of the disks ends that it has verified, 0..1
+    base_digest    the `trees_digest` of its base; empty if it has none
+    snapshots      the uuids of the snapshots that it has read
     needs_sweep    attempts may have left objects that no tree names, so its deletion has to list them
     """
 
@@ -72,6 +74,8 @@ class Manifest:
     locks: tuple[Locked, ...] = ()
     verified_to: float = 0.0
     needs_sweep: bool = False
+    base_digest: bytes = b""
+    snapshots: tuple[str, ...] = ()
 
     @property
     def has_trees(self) -> bool:
@@ -82,6 +86,10 @@ class Manifest:
     def is_encrypted(self) -> bool:
         """Whether only a secret key opens it, or could have made it."""
         return self.key_id not in ("", PLAIN.id)
+
+    def trees_digest(self) -> bytes:
+        """Return what stands for all objects of a manifest of format 2."""
+        return hashlib.sha256(msgpack.packb([tree_row(each) for each in self.trees])).digest()
 
     def digests(self) -> set[bytes]:
         """Return the digests of all blocks of a manifest of format 1."""
@@ -107,6 +115,8 @@ def encode(manifest: Manifest, key: BackupKey = PLAIN) -> bytes:
         "locks": [(each.number, each.until_s, each.step_s) for each in manifest.locks],
         "verified_to": manifest.verified_to,
         "needs_sweep": manifest.needs_sweep,
+        "base_digest": manifest.base_digest,
+        "snapshots": manifest.snapshots,
     }
     sealed = key.seal(manifest_name(record.source_id, record.id), msgpack.packb(content))
     return _framed(_TREES, bytes.fromhex(key.id) + sealed)
@@ -163,9 +173,22 @@ def _with_trees(found: Mapping[str, Any], key_id: str, source_id: str, backup_id
         raise ValueError("another backup")
     if not 0 <= found["verified_to"] < 1:
         raise ValueError("no share")
-    server = dict(found["server"])
-    needs_sweep = bool(found["needs_sweep"])
-    return Manifest(record, (), server, trees, key_id, found["number"], locks, found["verified_to"], needs_sweep)
+    base_digest, snapshots = found.get("base_digest", b""), tuple(found.get("snapshots", ()))
+    if type(base_digest) is not bytes or any(type(each) is not str for each in snapshots):
+        raise TypeError("no digest, or no uuid")
+    return Manifest(
+        record,
+        blocks=(),
+        server=dict(found["server"]),
+        trees=trees,
+        key_id=key_id,
+        number=found["number"],
+        locks=locks,
+        verified_to=found["verified_to"],
+        needs_sweep=bool(found["needs_sweep"]),
+        base_digest=base_digest,
+        snapshots=snapshots,
+    )
 
 
 class _Body:

@@ -62,11 +62,10 @@ class Repository:
 
     # ------------------------------------------------------------------------------------------------------- manifests
 
-    async def write_manifest(self, manifest: Manifest) -> int:
-        """Store a backup's manifest, and return its size. From then on the backup exists."""
+    async def write_manifest(self, manifest: Manifest, *, only_new: bool = False) -> None:
+        """Store a backup's manifest. From then on the backup exists. With `only_new` it never replaces one."""
         data = await trio.to_thread.run_sync(encode, manifest, await self._key(manifest.key_id))
-        await self.store.put(self.manifest_prefix + manifest.record.id, data)
-        return len(data)
+        await self.store.put(self.manifest_prefix + manifest.record.id, data, only_new=only_new)
 
     async def has_manifest(self, backup_id: str) -> bool:
         """Whether the backup exists, whole or not."""
@@ -85,9 +84,9 @@ class Repository:
         key = await self._key(await trio.to_thread.run_sync(key_id_of, data))
         return await trio.to_thread.run_sync(decode, data, backup_id, self.source_id, key), len(data)
 
-    async def delete_manifest(self, backup_id: str) -> bool:
+    async def delete_manifest(self, backup_id: str, confirm: Confirm | None = None) -> bool:
         """Whether it is gone: False if it is locked."""
-        return await self.store.delete(self.manifest_prefix + backup_id)
+        return await self.store.delete(self.manifest_prefix + backup_id, confirm)
 
     async def _key(self, key_id: str) -> BackupKey:
         return PLAIN if key_id in ("", PLAIN.id) else await self.store.key(key_id)
@@ -160,9 +159,9 @@ class Repository:
         reader = await self.tree_reader(manifest, certain=True)
         await self.store.lock_key(manifest.key_id, locks.locked_until_s(manifest.locks, 0))
         for disk in manifest.trees:
-            await for_each(partial(self.lock_object, manifest), reader.refs(disk, lambda ref: ref.number > covered))
+            await for_each(partial(self._lock_object, manifest), reader.refs(disk, lambda ref: ref.number > covered))
 
-    async def lock_object(self, manifest: Manifest, ref: Ref) -> None:
+    async def _lock_object(self, manifest: Manifest, ref: Ref) -> None:
         """Lock one object as `Manifest.locks` says, if that covers it. Raises Missing."""
         if until_s := locks.locked_until_s(manifest.locks, ref.number):
             await self.store.lock(ref.name(self.source_id), until_s)

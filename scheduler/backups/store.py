@@ -14,8 +14,12 @@ Confirm: TypeAlias = Callable[[], Awaitable[None]]
 class BackupStore(Protocol):
     """Objects by name, and their keys. Every method raises TryAgain while the store cannot answer for certain."""
 
-    async def put(self, name: str, data: bytes) -> None:
-        """Store it durably. No deletion that began earlier removes it."""
+    async def put(self, name: str, data: bytes, *, locked_until_s: float = 0.0, only_new: bool = False) -> None:
+        """Store it durably. No deletion that began earlier removes it.
+
+        It is locked from its first moment until `locked_until_s`, and for as long as the version that it replaces. With
+        `only_new` it raises TryAgain if the object exists, however long the request has stalled.
+        """
         ...
 
     async def get(self, name: str, *, certain: bool = True) -> bytes | None:

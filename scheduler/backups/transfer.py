@@ -11,9 +11,10 @@ Invariants:
 
 from __future__ import annotations
 
+import re
 import struct
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol, TypeAlias
@@ -22,6 +23,7 @@ import trio
 
 from scheduler.backups import tree
 from scheduler.backups.errors import Damaged, Missing
+from scheduler.backups.locks import Locked, locked_until_s
 from scheduler.backups.parallel import for_each
 from scheduler.backups.sealing import BackupKey
 from scheduler.backups.store import BackupStore
@@ -38,7 +40,7 @@ _ELAPSED_S_MIN: Final = 60.0
 """So that a round goes on while the clock stands still or goes back."""
 DAMAGE_COUNT_MAX: Final = 100
 """How many damaged blocks an answer lists."""
-_PLACE: Final = struct.Struct(">cQ")
+_PLACE: Final = struct.Struct(">cQQ")
 
 Allocated: TypeAlias = Callable[[int, int], Awaitable[Sequence[int]]]
 """Returns the indexes in a range of the blocks that may have data."""
@@ -74,7 +76,8 @@ class StoreOrder:
 
     number    the backup's: one more than its base's
     base      this disk in the base, which has the same key
-    changed   the indexes of the slices that may differ from the base; None if that is not known
+    changed   see `changed_slices`; None if the changes since the base are not known
+    locks     the base's, for the objects of it that have to be stored again
     """
 
     source_id: str
@@ -84,8 +87,9 @@ class StoreOrder:
     disk_id: str
     size_bytes: int
     base: Tree = field(default_factory=Tree)
-    changed: tuple[int, ...] | None = None
+    changed: bytes | None = None
     share: Share = Share()
+    locks: tuple[Locked, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -145,6 +149,20 @@ class _ReadWhole(Exception):
     """The changes are not enough to build on the base."""
 
 
+def changed_slices(indexes: Iterable[int], unit_bytes: int, size_bytes: int) -> bytes:
+    """Return a byte for each block up to the last changed one, with a bit for each slice that may have changed.
+
+    `indexes` count units of a slice or of a block.
+    """
+    unit_slices = unit_bytes // tree.SLICE_BYTES
+    changed = bytearray(blocks_in(size_bytes))
+    for unit in indexes:
+        index, position = divmod(unit * unit_slices, tree.SLICES)
+        if index < len(changed):
+            changed[index] |= (1 << unit_slices) - 1 << position
+    return bytes(changed).rstrip(b"\0")
+
+
 async def store_disk(store: BackupStore, order: StoreOrder, snapshot: Snapshot, progress: Progress) -> StoredTree:
     """Store a snapshot, and return its tree. Raises HypervisorError, MissingKey, and Damaged if it can't be read back."""
     key = await store.key(order.key_id)
@@ -195,12 +213,9 @@ class _Transfer:
             await self._store_blocks(indexes, read())
         return await self._finish()
 
-    async def store_changes(self, snapshot: Snapshot, changed: Sequence[int]) -> StoredTree:
+    async def store_changes(self, snapshot: Snapshot, changed: bytes) -> StoredTree:
         """Read the changed slices, and the blocks of the share. Raises _ReadWhole."""
-        for slice_index in changed:
-            index, position = divmod(slice_index, tree.SLICES)
-            if slice_index * tree.SLICE_BYTES < self._order.size_bytes:
-                self._changes[index] = self._changes.get(index, 0) | 1 << position
+        self._changes = await trio.to_thread.run_sync(_by_block, changed)
         if self._changes or any(self._share):
             async with snapshot.open() as opened:
                 wanted = self._changes | dict.fromkeys(await self._shared_blocks(opened), tree.ALL_SLICES)
@@ -271,7 +286,8 @@ class _Transfer:
         held = sum(1 << position for position in tree.positions(replaced) if digests[position])
         if not held:
             return old.changed(digests, replaced, None)
-        ref = await self._put(self._patch_tag(index, held, digests), _patch_data(held, slices))
+        tag = self._patch_tag(index, self._order.number, held, digests)
+        ref = await self._put(tag, _patch_data(held, slices))
         return old.changed(digests, replaced, Patch(ref, held, held))
 
     async def _verify(self, index: int, old: Block, patch: Patch, slices: Slices, digests: Mapping[int, bytes]) -> bool:
@@ -279,10 +295,11 @@ class _Transfer:
         try:
             await self._reader.slices(old, patch)
         except Damaged as error:
-            if self._patch_tag(index, patch.held, digests) != patch.ref.tag:
+            if self._patch_tag(index, patch.ref.number, patch.held, digests) != patch.ref.tag:
                 self._note_damage(index, error)
                 return False
-            await self._put_as(patch.ref.name(self._order.source_id), _patch_data(patch.held, slices))
+            until_s = locked_until_s(self._order.locks, patch.ref.number)
+            await self._put_as(patch.ref.name(self._order.source_id), _patch_data(patch.held, slices), until_s)
             self.repaired.append(patch.ref)
         return True
 
@@ -349,15 +366,15 @@ class _Transfer:
             damage=tuple(self._damage.values()),
         )
 
-    def _tag(self, kind: bytes, index: int, content: bytes) -> bytes:
-        return self._key.tag(_PLACE.pack(kind, index) + self._order.disk_id.encode() + b"\0" + content)
+    def _tag(self, kind: bytes, index: int, number: int, content: bytes) -> bytes:
+        return self._key.tag(_PLACE.pack(kind, index, number) + self._order.disk_id.encode() + b"\0" + content)
 
-    def _patch_tag(self, index: int, held: int, digests: Mapping[int, bytes]) -> bytes:
+    def _patch_tag(self, index: int, number: int, held: int, digests: Mapping[int, bytes]) -> bytes:
         content = bytes([held]) + b"".join(digests[position] for position in tree.positions(held))
-        return self._tag(b"P", index, content)
+        return self._tag(b"P", index, number, content)
 
     async def _put_page(self, kind: bytes, index: int, page: bytes) -> Ref:
-        return await self._put(self._tag(kind, index, page), page)
+        return await self._put(self._tag(kind, index, self._order.number, page), page)
 
     async def _put(self, tag: bytes, plain: bytes) -> Ref:
         """Store an object of this backup."""
@@ -366,10 +383,10 @@ class _Transfer:
         self._stored_bytes += stored_bytes
         return replace(ref, stored_bytes=stored_bytes)
 
-    async def _put_as(self, name: str, plain: bytes) -> int:
+    async def _put_as(self, name: str, plain: bytes, until_s: float = 0.0) -> int:
         """Seal and store an object, read it back, and return its size. Raises Damaged."""
         sealed = await trio.to_thread.run_sync(self._key.seal, name, plain)
-        await self._store.put(name, sealed)
+        await self._store.put(name, sealed, locked_until_s=until_s)
         found = await self._store.get(name)
         if found is None:
             raise Missing(f"object {name} of the backup is missing")
@@ -377,6 +394,10 @@ class _Transfer:
         if found != sealed and await trio.to_thread.run_sync(self._key.unseal, name, found, len(plain)) != plain:
             raise Damaged(f"object {name} does not match its checksum in the backup")
         return len(sealed)
+
+
+def _by_block(changed: bytes) -> dict[int, int]:
+    return {found.start(): found[0][0] for found in re.finditer(rb"[^\0]", changed)}
 
 
 def _patch_data(held: int, slices: Slices) -> bytes:

@@ -6,7 +6,7 @@ anything, so decoding checks every value.
 Invariants:
 - A page has only entries of its own place. So no object can be reached at two places.
 - A slice of zeros has no digest and is in no patch. A block of zeros has no entry, and an empty page is not stored.
-- No object has a higher number than the page that names it.
+- No object has a higher number than the page that names it, and one name always has one number.
 """
 
 from __future__ import annotations

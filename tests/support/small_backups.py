@@ -15,7 +15,7 @@ from scheduler.backups.errors import Missing, MissingKey
 from scheduler.backups.repository import Repository
 from scheduler.backups.sealing import PLAIN, BackupKey
 from scheduler.drivers.capabilities import ReadAt
-from scheduler.drivers.hypervisor import DiskFacts, Gone, ImageFormat, Refused
+from scheduler.drivers.hypervisor import DiskFacts, Gone, ImageFormat, Refused, TryAgain
 from scheduler.lifecycle.backups import list_export
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 
@@ -142,10 +142,12 @@ class MemoryStore:
         self.before(method, name)
         self.requests[method] += 1
 
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes, *, locked_until_s: float = 0.0, only_new: bool = False) -> None:
         await self._begin("put", name)
+        if only_new and name in self.objects:
+            raise TryAgain(f"{name} exists")
+        self.locks[name] = max(locked_until_s, self.locks.get(name, 0.0) if name in self.objects else 0.0)
         self.objects[name] = data
-        self.locks.pop(name, None)
 
     async def get(self, name: str, *, certain: bool = True) -> bytes | None:
         await self._begin("get", name)

@@ -21,6 +21,7 @@ from proxy.store.backup_container import CONTAINER as CONTAINER
 from proxy.store.backup_container import create_backup_container
 from proxy.store.bucket_settings import object_lock
 from proxy.store.model import (
+    Conditions,
     ListedObject,
     ListQuery,
     Metadata,
@@ -41,6 +42,14 @@ from scheduler.backups.sealing import PLAIN, BackupKey
 from scheduler.drivers.hypervisor import Refused, TryAgain
 from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest
+
+
+def _lock_metadata(before: ObjectInfo | None, until_s: float) -> Metadata:
+    """Return the metadata that locks a new version until then, and for as long as the one before it."""
+    present = None if before is None else object_lock.retention_of(before.metadata)
+    until_us = max(int(until_s * 1e6), present.until_us if present else 0)
+    retention = object_lock.Retention(object_lock.COMPLIANCE, until_us)
+    return {object_lock.RETENTION: object_lock.pack_retention(retention)} if until_us else {}
 
 
 class StoreBackups:
@@ -67,12 +76,16 @@ class StoreBackups:
         except StoreError as error:
             raise TryAgain(f"the object store cannot serve backups: {str(error) or type(error).__name__}") from error
 
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes, *, locked_until_s: float = 0.0, only_new: bool = False) -> None:
         async with self._object(name) as target:
             before = None
             with suppress(NoSuchObject):
                 before = _certain(await self._store.head_object(*target))
-            request = PutObjectRequest(storage=Storage((await self._store.policies.table_or_empty()).default))
+            request = PutObjectRequest(
+                metadata=_lock_metadata(before, locked_until_s),
+                conditions=Conditions(if_none_match=("*",) if only_new else ()),
+                storage=Storage((await self._store.policies.table_or_empty()).default),
+            )
             written = _certain(await self._store.put_object(*target, BytesBody(data), request))
             if before is not None and before.version != written.version:
                 with suppress(StoreError):  # it is locked, or goes together with the new one

@@ -159,7 +159,8 @@ async def export_backup(job: Job) -> Outcome:
     repository = repository_of(job.tools, backup)
     faults: dict[str, str] = {}
     has_base = False
-    if await repository.has_manifest(backup.id):
+    is_new = not await repository.has_manifest(backup.id)
+    if not is_new:
         manifest = await repository.read_manifest(backup.id)
         await damage.verify(job.tools, manifest, job.progress)
     else:
@@ -167,16 +168,21 @@ async def export_backup(job: Job) -> Outcome:
         before = await _instant_of(job, backup)
         if key.is_secret or job.tools.has_format_5():
             result = await export_trees(job, backup, key)
-            manifest, faults = result.manifest, result.faults
+            manifest, faults = replace(result.manifest, snapshots=tuple(sorted(before))), result.faults
         else:
             manifest, has_base = await export_lists(job, backup)
         if await _instant_of(job, backup) != before:
             raise TryAgain(f"the snapshots of backup {backup.name} were taken anew while they were read")
-    await job.tools.database.transact(job.fenced)
-    await repository.write_manifest(manifest)  # one that was found may be on a single replica
+
+    def note_damage(connection: Connection) -> None:
+        """Record it now: a repetition would find the manifest, and not look again."""
+        job.fenced(connection)
+        damage.mark_damaged(faults, connection)
+
+    await job.tools.database.transact(note_damage)
+    await repository.write_manifest(manifest, only_new=is_new)  # one that was found may be on a single replica
     note = manifest.record.note
-    progress = BackupProgress(described={}, has_base=has_base, notices=(note,) if note else ())
-    return Outcome(data=progress, changes=[partial(damage.mark_damaged, faults)])
+    return Outcome(data=BackupProgress(described={}, has_base=has_base, notices=(note,) if note else ()))
 
 
 async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:

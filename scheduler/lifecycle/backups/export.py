@@ -13,12 +13,14 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
+import trio
+
 from scheduler.backups import locks, policy, tree
 from scheduler.backups.errors import Damaged, MissingKey
 from scheduler.backups.manifest import Manifest
 from scheduler.backups.sealing import BackupKey
-from scheduler.backups.transfer import Share, StoredTree, StoreOrder
-from scheduler.drivers.capabilities import backup_verbs
+from scheduler.backups.transfer import Share, StoredTree, StoreOrder, changed_slices
+from scheduler.drivers.capabilities import backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import HypervisorError, Progress, TryAgain, Unreachable
 from scheduler.lifecycle.backups import damage, transfers
 from scheduler.lifecycle.backups.operations import COMPLETE, repository_of, snapshot_id
@@ -27,6 +29,8 @@ from scheduler.records.volume.backups import BackupDisk, BackupRecord, BackupSta
 from scheduler.tasks.task_data.backups import NewBackupData
 from scheduler.tasks.tools import Job
 
+_FINE_BYTES_MAX: Final = 1 << 40
+"""The changes of a larger disk are listed by block. A list of its slices could stall the controller."""
 _PATIENT_ATTEMPTS: Final = 3
 """So often a passing error repeats the task, before it costs a read of the whole disk."""
 
@@ -108,9 +112,10 @@ class _Export:
             number=self._number,
             locks=() if base is None else base.locks,
             verified_to=self._share.end % 1.0,
+            base_digest=b"" if base is None else base.trees_digest(),
             needs_sweep=was_repeated or (self._share.ends_round and not self._is_full),
         )
-        manifest = await self._lock(manifest, stored)
+        manifest = await self._lock(manifest)
         places = {disk.disk_id: each.damage for disk, each in zip(disks, stored, strict=True)}
         return Exported(manifest, await damage.sharing_damage(self._job.tools, manifest, places))
 
@@ -121,7 +126,7 @@ class _Export:
         order = replace(order, share=self._share)
         position = self._position_in_base(disk)
         if self._base is not None and position is not None:
-            order = replace(order, base=self._base.trees[position])
+            order = replace(order, base=self._base.trees[position], locks=self._base.locks)
             if not self._is_full and index not in self._data.untracked:
                 try:
                     return await self._store_changes(index, order, self._base, position, progress)
@@ -141,9 +146,12 @@ class _Export:
         if (disk.uuid, disk.size_bytes) != (earlier.uuid, earlier.size_bytes):
             raise _Untracked("it was resized, replaced or moved")
         older, newer = snapshot_id(base.record.id, position), snapshot_id(self._backup.id, index)
+        unit_bytes = tree.SLICE_BYTES if disk.size_bytes <= _FINE_BYTES_MAX else tree.block_bytes()
         try:
-            changed = await backup_verbs(self._hypervisor).changed_blocks(older, newer, tree.SLICE_BYTES)
-            stored = await self._transfer(index, replace(order, changed=tuple(changed)), progress)
+            indexes = await backup_verbs(self._hypervisor).changed_blocks(older, newer, unit_bytes)
+            await self._require_same_snapshot(older, base)
+            changed = await trio.to_thread.run_sync(changed_slices, indexes, unit_bytes, disk.size_bytes)
+            stored = await self._transfer(index, replace(order, changed=changed), progress)
         except HypervisorError as error:
             if isinstance(error, TryAgain | Unreachable) and self._job.task.attempt < _PATIENT_ATTEMPTS:
                 raise
@@ -153,6 +161,16 @@ class _Export:
         else:
             self._increments = base.record.increments + 1
         return stored
+
+    async def _require_same_snapshot(self, older: str, base: Manifest) -> None:
+        """Raise _Untracked if a stalled controller has taken the base's snapshot anew. Later changes would be missed.
+
+        Hosts that take snapshots at one instant keep the first one's mark instead.
+        """
+        if instant_verbs(self._hypervisor) is None:
+            inventory = await self._job.tools.pools.poll(self._job.task.data.pool, fresh=True)
+            if any(each.disk_id == older and each.uuid not in base.snapshots for each in inventory.disks):
+                raise _Untracked("the last backup's snapshot was replaced")
 
     async def _transfer(self, index: int, order: StoreOrder, progress: Progress) -> StoredTree:
         disk_id = read_disk_id(self._job, self._backup, index)
@@ -175,11 +193,9 @@ class _Export:
             note="; ".join(dict.fromkeys(self._notes)),
         )
 
-    async def _lock(self, manifest: Manifest, stored: list[StoredTree]) -> Manifest:
+    async def _lock(self, manifest: Manifest) -> Manifest:
         """Lock the objects that no earlier lock covers, and return the manifest that says so. Raises Damaged."""
         repository, record = repository_of(self._job.tools, self._backup), manifest.record
-        for ref in (ref for each in stored for ref in each.repaired):
-            await repository.lock_object(manifest, ref)  # a new version has no lock
         if not record.locked_until_s:
             return manifest
         plan = locks.extend(manifest.locks, manifest.number, record.locked_until_s, self._data.lock_s)

@@ -21,6 +21,7 @@ from scheduler.backups.collector import Collected, Collector
 from scheduler.backups.errors import Damaged, MissingKey
 from scheduler.backups.manifest import Manifest
 from scheduler.backups.repository import Repository
+from scheduler.backups.store import Confirm
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.backups import usage
 from scheduler.lifecycle.backups.operations import COMPLETE, backup_store
@@ -61,9 +62,10 @@ async def prune_backups(job: Job) -> Outcome:
     repository = Repository(backup_store(job.tools), source_id)
     backups = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=source_id))
     marked = [each for each in backups if each.state in (BackupState.DELETING, BackupState.DELETED)]
-    deletions = await _delete_manifests(repository, marked, now_s)
+    confirm = partial(job.tools.database.transact, job.fenced)
+    deletions = await _delete_manifests(repository, marked, now_s, confirm)
     recorded = [each.id for each in (*policy.good(backups), *deletions.locked)]
-    collector = Collector(repository, recorded, lambda: job.tools.database.transact(job.fenced))
+    collector = Collector(repository, recorded, confirm)
     is_last = not any(each.state in COMPLETE for each in backups)
     collected, notices = Collected(0, 0, is_clean=not deletions.gone), []
     try:
@@ -81,7 +83,9 @@ async def prune_backups(job: Job) -> Outcome:
     return Outcome(data=TaskData(notices=tuple(notices)), changes=changes)
 
 
-async def _delete_manifests(repository: Repository, marked: Sequence[BackupRecord], now_s: float) -> _Deletions:
+async def _delete_manifests(
+    repository: Repository, marked: Sequence[BackupRecord], now_s: float, confirm: Confirm
+) -> _Deletions:
     deletions = _Deletions()
     pinned_ids = await repository.pinned()
     for backup in marked:
@@ -92,7 +96,7 @@ async def _delete_manifests(repository: Repository, marked: Sequence[BackupRecor
             manifest, size_bytes = await repository.read_sized_manifest(backup.id)
         except SchedulerError:  # it is missing or can't be read, so only a sweep finds its data
             manifest, size_bytes = None, 0
-        if not await repository.delete_manifest(backup.id):
+        if not await repository.delete_manifest(backup.id, confirm):
             deletions.locked.append(backup)
         elif manifest is None and backup.state is BackupState.DELETED and not _is_due(backup, now_s):
             deletions.debts.append(backup)

@@ -166,12 +166,12 @@ async def test_a_change_that_the_pool_missed_is_found_within_a_round(volume: Vol
     assert any("was read whole" in each.note for each in made)
 
 
-async def test_the_share_repairs_a_rotten_patch_under_its_lock(volume: Volume) -> None:
+async def test_the_share_repairs_a_lost_patch_under_its_lock(volume: Volume) -> None:
     """The earlier backup restores again, and nobody is bothered."""
     volume.fill(2)
     first = await volume.back_up(lock_s=100 * DAY_S)
     name = await volume.first_patch(first)
-    volume.store.objects[name] = b"rot"
+    del volume.store.objects[name]
     second = await volume.back_up(DAY_S)
     assert "1 damaged objects of disk data were stored again" in second.note
     assert await volume.restores(first)
@@ -189,10 +189,47 @@ async def test_damage_that_the_disk_cannot_repair_marks_the_backups_that_have_it
     name = await volume.first_patch(damaged[0]) if lost == "patch" else leaf.name(volume.record.id)
     del volume.store.objects[name]
     volume.pool.write(0, 2)
+    put = volume.store.put
+
+    async def put_without_answer(name: str, data: bytes, **options: object) -> None:
+        await put(name, data, **options)
+        if options.get("only_new"):
+            raise TryAgain("the answer was lost")
+
+    volume.store.put = put_without_answer
     newest = await volume.back_up(DAY_S)
     assert volume.backups() == [older, newest]
     assert all(name in volume.now(each).fault for each in damaged)
     assert await volume.restores(newest)
+    await volume.delete(older)
+    assert older.id not in {each.id for each in volume.world.records(BackupRecord)}
+
+
+async def test_a_deletion_reads_the_pages_of_only_one_later_backup() -> None:
+    """Beyond one manifest each, twelve later backups cost no more than two."""
+    costs = []
+    for count in (2, 12):
+        volume = await Volume().create()
+        volume.fill(2)
+        for number in range(count + 1):
+            volume.pool.write(0, number + 2)
+            await volume.back_up()
+        volume.requests()
+        await volume.delete(volume.backups()[0])
+        costs.append(volume.requests()["get"] - count)
+        assert all([await volume.restores(each) for each in volume.backups()])
+    assert costs[0] == costs[1]
+
+
+async def test_changes_are_not_taken_from_a_snapshot_that_was_replaced(volume: Volume) -> None:
+    """A stalled controller takes the last backup's snapshot anew, after a write."""
+    volume.fill(2)
+    first = await volume.back_up()
+    volume.pool.write(SLICES, 7)
+    await volume.pool.snapshot_disk(volume.record.id, operations.snapshot_id(first.id, 0), "late")
+    second = await volume.back_up()
+    assert "snapshot was replaced" in second.note
+    assert await volume.restores(second)
 
 
 async def test_a_locked_backup_stores_again_what_it_cannot_lock(volume: Volume) -> None:

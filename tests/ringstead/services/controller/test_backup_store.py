@@ -76,3 +76,14 @@ async def test_a_late_deletion_does_not_hit_a_block_that_was_needed_again() -> N
             await repository.collect_garbage([], confirm)
         await repository.verify(digests, lambda _: None)
         assert (await store.head_container(RESERVED_ACCOUNT, CONTAINER)).object_count == len(digests) == 1
+
+
+async def test_a_new_version_is_locked_at_once_and_a_new_object_replaces_none() -> None:
+    """A repair keeps the lock of what it replaces, and a stalled manifest is refused."""
+    async with small_cluster(1) as small:
+        backups = StoreBackups(small.store)
+        await backups.put("patch", b"rot", locked_until_s=small.store.now_us() / 1e6 + 3600, only_new=True)
+        await backups.put("patch", b"repaired")
+        with pytest.raises(TryAgain):
+            await backups.put("patch", b"late", only_new=True)
+        assert (await backups.delete("patch"), await backups.get("patch")) == (False, b"repaired")
