@@ -28,7 +28,7 @@ News: TypeAlias = Mapping[str, Any] | None
 """A `RingHealth` as JSON. Empty: the cluster has the ring, and nothing more is known here. None: no ring is known here."""
 
 ASK_S_MAX: Final = 2.0
-_LEVELS: Final = {"safe": Level.ATTENTION, "stalled": Level.FAILING}
+_LEVELS: Final = {"safe": Level.ATTENTION, "fetching": Level.ATTENTION, "stalled": Level.FAILING}
 
 
 def controller_news(socket_dir: Path) -> News:
@@ -101,9 +101,8 @@ def ring_findings(health: RingHealth | None) -> list[Finding]:
 
 def of_objects_only(verdict: HealthVerdict, findings: Sequence[Finding]) -> HealthVerdict:
     """The store's verdict, which must not say "all data" beside findings about the copies of disks."""
-    if any(
-        one.kind.startswith("single-copy") or (one.kind == "ring-disks" and one.level > Level.ATTENTION)
-        for one in findings
-    ):
+    of_ring = (one for one in findings if one.kind == "ring-disks")
+    lacks_copies = any(one.level > Level.ATTENTION or one.subject == "fetching" for one in of_ring)
+    if lacks_copies or any(one.kind.startswith("single-copy") for one in findings):
         return replace(verdict, text=verdict.text.replace("all data has", "every object has"))
     return verdict

@@ -277,6 +277,12 @@ async def stored_backups(store: BackupStore) -> list[tuple[str, str]]:
     return [(name.split("/")[1], name.split("/")[2]) for name in await store.names("manifests/")]
 
 
+async def stored_pins(store: BackupStore) -> list[tuple[str, str, str]]:
+    """Return the source id, the backup id and the holder of every pin."""
+    parts = (name.split("/", 3) for name in await store.names("pins/"))
+    return [(source_id, backup_id, holder) for _, source_id, backup_id, holder in parts]
+
+
 async def digest_of(data: bytes) -> bytes:
     """The digest that names a block."""
     return (await trio.to_thread.run_sync(hashlib.sha256, data)).digest()

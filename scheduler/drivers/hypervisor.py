@@ -35,6 +35,7 @@ from typing import Final, Literal, Protocol, TypeAlias
 import trio
 
 from scheduler.drivers.cpus import Cpu, GuestCpu
+from scheduler.drivers.origins import Origin
 from scheduler.drivers.replication import Replication
 from scheduler.drivers.stalls import Ending, Stall
 from scheduler.drivers.traits import NO_LIMITS, DiskLimits, Traits
@@ -358,6 +359,7 @@ class DiskSpec:
     image_id     names `image` for good, so that a driver may keep a copy on the SR and clone that
     copies       on the ring: the stores that get its copies. Without them the pool chooses
     stands_for   the id of a disk whose place or data it takes. On the ring it is encrypted if that one is, as a copy is
+    origin       has the same content as `image`. On the ring the disk is then ready at once, and fetches that by itself
     """
 
     disk_id: str
@@ -369,6 +371,7 @@ class DiskSpec:
     image_id: str = ""
     copies: tuple[str, ...] = ()
     stands_for: str = ""
+    origin: Origin | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -142,6 +142,8 @@ class RingSettings:
     """How long a host may be silent before its servers restart elsewhere."""
     encrypts: bool | None = None
     """Whether new disks are encrypted. None until somebody has chosen: the hosts then go on as they were last told."""
+    pauses_fetches: bool = False
+    """Whether disks that have started from a backup fetch only the blocks that are read."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ from scheduler.drivers.hypervisor import Hypervisor, HypervisorError
 from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import SchedulerError
 from scheduler.leases import handover
+from scheduler.lifecycle.backups.lazy_restores import PinKeeper
 from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.failover.fencing import Fencer
 from scheduler.lifecycle.failover.keeper import FailoverKeeper
@@ -178,6 +179,7 @@ class Controller:
                 nursery.start_soon(self.fencer.run)
             if self.tools.backups is not None:
                 nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked)
+                nursery.start_soon(PinKeeper(self.tools).run)
 
     async def add_default_flavors(self) -> None:
         """Give a new cloud its flavors. Like the other steps of the start, this waits for a database that fails."""

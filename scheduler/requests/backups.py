@@ -114,6 +114,7 @@ class RestoreNewServer(InProject["ServerWork", "ServerWorkJson"], action="backup
     disks: tuple[str, ...] = ()
     stopped: bool = False
     id: str = ""
+    start_now: bool = False
 
 
 class RestoreIntoServer(InProject["ServerWork", "ServerWorkJson"], action="backup.restore-into-server"):
@@ -132,6 +133,8 @@ class RestoreNewVolume(InProject["VolumeWork", "VolumeWorkJson"], action="backup
     near: str = ""
     type: str = ""
     id: str = ""
+    start_now: bool = False
+    """See `RestoredServer`."""
 
 
 class RestoreIntoVolume(InProject["VolumeWork", "VolumeWorkJson"], action="backup.restore-into-volume"):

@@ -25,6 +25,7 @@ class SetRingUpkeep(Request["RingUpkeep"], action="storage.upkeep-set"):
     replace_after_s: float | None = None
     failover_after_s: float | None = None
     encrypts: bool | None = None
+    pauses_fetches: bool | None = None
 
 
 class ScrubRingDisks(InProject[tuple[str, ...], AnswerJson[list[str]]], action="storage.scrub"):

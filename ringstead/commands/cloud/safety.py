@@ -9,9 +9,11 @@ import click
 
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.output import zone_text
+from ringstead.settings.sizes import size_text
+from scheduler.drivers.origins import FetchFacts, Origin
 from scheduler.drivers.replication import LostRange
 from scheduler.pools.safety.encryption import Encrypted, plain_move_notices, summary_text
-from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text, storage_answer
+from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, fetch_text, lost_text, storage_answer
 
 if TYPE_CHECKING:
     from scheduler.answers.as_json.safety import CopyJson, SafetyJson
@@ -77,11 +79,15 @@ def warn_of_plain_move(name: str, disks: Sequence[SafetyJson | None]) -> None:
 
 
 def _disk_pairs(disk: SafetyJson) -> Iterator[tuple[str, str]]:
-    """Yield the lines on one disk's damage, copies, last scrub and checksums."""
+    """Yield the lines on one disk's damage, fetch, copies, last scrub and checksums."""
     if disk["damage"]:
         yield "damage", disk["damage"]
     if lost := disk.get("lost"):
         yield "lost", lost_text([LostRange(each["offset"], each["length"]) for each in lost])
+    if fetch := disk.get("fetch"):
+        origin = Origin(**fetch["origin"])
+        facts = FetchFacts(origin, fetch["fetched_bytes"], fetch["left_bytes"], fetch["is_paused"], fetch["problem"])
+        yield "fetched", fetch_text(facts, size_text)
     if not disk["copies"]:
         return
     for copy in disk["copies"]:

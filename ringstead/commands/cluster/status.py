@@ -154,7 +154,8 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     )
     lacks_backup = found.control_backups and found.control_backups.findings
     needs_operator = lacks_backup or found.silent or wrong_clocks(found.clocks) or cloud_waits
-    code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator else 0)
+    is_fetching = found.ring_disks and found.ring_disks.disks.get("fetching")
+    code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator or is_fetching else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
 
 

@@ -104,6 +104,7 @@ def _safety(disk: DiskSafety | None) -> Answer | None:
     copies = [{name: getattr(copy, name) for name in copy.__slots__} for copy in disk.copies]
     lost = [{"offset": each.offset, "length": each.length} for each in disk.lost]
     fields = {name: getattr(disk, name) for name in disk.__slots__}
+    fields["fetch"] = disk.fetch and asdict(disk.fetch)
     return fields | {"state": disk.state.value, "encrypted": disk.encrypted.value, "copies": copies, "lost": lost}
 
 

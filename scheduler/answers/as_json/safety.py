@@ -24,6 +24,21 @@ class LostRangeJson(TypedDict):
     length: int
 
 
+class OriginJson(TypedDict):
+    kind: str
+    address: str
+    size_bytes: int
+    title: str
+
+
+class FetchJson(TypedDict):
+    origin: OriginJson
+    fetched_bytes: int
+    left_bytes: int | None
+    is_paused: bool
+    problem: str
+
+
 class SafetyJson(TypedDict):
     name: str
     state: str
@@ -37,3 +52,4 @@ class SafetyJson(TypedDict):
     unverified_block_count: NotRequired[int]
     encrypted: NotRequired[str]
     encrypted_text: NotRequired[str]
+    fetch: NotRequired[FetchJson | None]

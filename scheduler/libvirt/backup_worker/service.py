@@ -15,7 +15,7 @@ from scheduler.backups.repository import BackupStore
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import SchedulerError
 from scheduler.libvirt.agent.channel import Channel, Handler, answer
-from scheduler.libvirt.backup_worker import transfers
+from scheduler.libvirt.backup_worker import origins, transfers
 from scheduler.libvirt.backup_worker.worker import Worker, WorkerHandlers
 from scheduler.libvirt.wire import Access, Call, first_error
 
@@ -23,6 +23,7 @@ IDLE_S: Final = 600.0
 """Longer than the pause between frequent backups, which would otherwise pay for a start each time."""
 
 HANDLERS: Final[WorkerHandlers] = {
+    **origins.HANDLERS,
     **transfers.HANDLERS,
 }
 

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 
-from scheduler.backups.repository import Repository
+from scheduler.backups.origins import OriginReader
 from scheduler.backups.store import BackupStore
-from scheduler.backups.stored_disks import DiskOrigin, StoredDisk
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.agent.channel import Handler
 from scheduler.libvirt.wire import Access, Call
-
-DISKS_KEPT: Final = 16
-"""Each keeps its last pages, of up to 12 MiB."""
 
 
 class Worker:
@@ -26,23 +22,10 @@ class Worker:
         self.name = name
         self.access = access
         self.store = store
+        self.origins = OriginReader(store)
         self.nursery = nursery
-        self._disks: dict[DiskOrigin, StoredDisk] = {}
         self._user_count = 0
         self._used_s = trio.current_time()
-
-    async def stored_disk(self, origin: DiskOrigin) -> StoredDisk:
-        """Open a backup's disk for reads from any replica, or return the one that was opened before.
-
-        Raises Damaged, MissingKey, TryAgain.
-        """
-        disk = self._disks.pop(origin, None)
-        if disk is None:
-            disk = await Repository(self.store, origin.source_id).open_disk(origin.backup_id, origin.disk_index)
-        self._disks[origin] = disk
-        if len(self._disks) > DISKS_KEPT:
-            del self._disks[next(iter(self._disks))]
-        return disk
 
     @contextmanager
     def busy(self) -> Iterator[None]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from scheduler.drivers.hypervisor import ImageFormat
+from scheduler.drivers.origins import Origin
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.libvirt.wire import Call
@@ -47,6 +48,19 @@ class MakeDisk(Call[Disk | None]):
     while the list of disks is incomplete."""
     encrypts: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
     """See `CreateRingDisk.encrypts`. Other storage ignores it."""
+
+
+@dataclass(frozen=True)
+class MakeLazyDisk(Call[Disk]):
+    """Make a disk on the ring as `make` says, with an origin as its content. It answers before that has been fetched.
+
+    Raises Refused if the host cannot read origins.
+    """
+
+    cancellable = True
+
+    make: MakeDisk
+    origin: Origin
 
 
 @dataclass(frozen=True)

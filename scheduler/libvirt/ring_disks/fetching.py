@@ -5,6 +5,7 @@ Problem: a guest must run on a disk whose content is still elsewhere, and may be
 Idea: a lazy layer is a root that only ever gets its origin's bytes, so fetching a page again does no harm. Guests write
 the layers above it. A read of a missing page is answered with the origin's bytes, and storing them is a separate step. So
 such a read holds up no snapshot, merge or handover, and needs no room. The record lists the stored pages, from time to time.
+See docs/decisions/lazy-disks-read-through.md.
 
 Rejected: a map for the lazy layer. It would cost a sync for each page, and its damage would need rules of its own.
 
@@ -27,7 +28,7 @@ import structlog
 import trio
 
 from ringstead_common.waiting import Backoff
-from scheduler.drivers.hypervisor import HypervisorError, Refused
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.origins import Origin
 from scheduler.libvirt.ring_disks.layout import LazyLayer, data_file
 from scheduler.libvirt.ring_disks.pace import Turn
@@ -347,16 +348,6 @@ class Fetcher:
         if writer.scrubber.findings.has_new_losses:  # after a crash, nothing else would find them soon
             await writer.scrubber.report(at_once=True)
         await writer.change(with_state)
-
-
-class NoOrigins:
-    """The `Origins` of a host that has none."""
-
-    async def pages(self, origin: Origin, first: int, end: int) -> list[int]:
-        raise Refused(f"this host cannot read {origin.title}")
-
-    async def page(self, origin: Origin, number: int) -> bytes | None:
-        raise Refused(f"this host cannot read {origin.title}")
 
 
 def recorded_ranges(stored: Spans) -> tuple[Span, ...]:

@@ -41,7 +41,7 @@ from scheduler.libvirt.ring_disks.catalog import (
     without_tracking,
 )
 from scheduler.libvirt.ring_disks.disk_list import DiskList
-from scheduler.libvirt.ring_disks.fetching import Fetcher, NoOrigins, Origins
+from scheduler.libvirt.ring_disks.fetching import Fetcher, Origins
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.keys import DiskKeys
@@ -64,7 +64,7 @@ log = structlog.get_logger("scheduler.disks")
 
 @dataclass(frozen=True)
 class Machine:
-    """What a node needs of the outside world: the network, folders, threads, a clock, random numbers and keys."""
+    """What a node needs of the outside world: the network, folders, threads, a clock, random numbers, keys, origins."""
 
     network: Network
     folder: Callable[[str, str], Folder]
@@ -77,8 +77,8 @@ class Machine:
     random: Random
     now_s: Callable[[], float]
     keys: DiskKeys
+    origins: Origins
     geometry: Geometry = field(default_factory=Geometry)
-    origins: Origins = field(default_factory=NoOrigins)
 
 
 @dataclass

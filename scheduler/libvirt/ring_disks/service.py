@@ -39,6 +39,7 @@ from scheduler.libvirt.ring_disks.folder import StoreFolder
 from scheduler.libvirt.ring_disks.nbd import ClientState
 from scheduler.libvirt.ring_disks.network import enlarge_buffers
 from scheduler.libvirt.ring_disks.node import Node
+from scheduler.libvirt.ring_disks.origins import WorkerOrigins
 from scheduler.libvirt.ring_disks.peers import Peer
 from scheduler.libvirt.ring_disks.serving import STOP_S_MAX, Serving, Surroundings, run_shielded
 from scheduler.libvirt.ring_disks.settings import DiskServiceSettings
@@ -68,7 +69,8 @@ class Service(Serving):
         if settings.boot_file:
             boot += settings.boot_file.read_text()
         folder = partial(StoreFolder, settings.folder / ring.FOLDER)
-        host = Surroundings(settings.name, access, boot, folder, settings.load_master_keys)
+        origins = WorkerOrigins(settings.name, settings.folder, access)
+        host = Surroundings(settings.name, access, boot, folder, settings.load_master_keys, origins)
         super().__init__(host, partial(Node, settings.name, nursery=nursery), self._pass_client)
         self._settings = settings
         self._config_file = settings.folder / ring.FOLDER / ring.CONFIG_FILE

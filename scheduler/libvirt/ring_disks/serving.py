@@ -17,6 +17,7 @@ from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.libvirt.agent.channel import Channel, answer
 from scheduler.libvirt.master_keys import LoadMasterKeys
 from scheduler.libvirt.ring_disks.clients import Clients, PassOn
+from scheduler.libvirt.ring_disks.fetching import Origins
 from scheduler.libvirt.ring_disks.files import Folder
 from scheduler.libvirt.ring_disks.handlers import Handlers
 from scheduler.libvirt.ring_disks.keys import DiskKeys
@@ -47,6 +48,7 @@ class Surroundings:
     boot: str
     folder: Callable[[str, str], Folder]
     load_master_keys: LoadMasterKeys
+    origins: Origins
 
 
 class Serving:
@@ -60,7 +62,7 @@ class Serving:
         blocking = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
         soon = partial(_call_soon, trio.lowlevel.current_trio_token())
         keys = DiskKeys(partial(blocking, host.load_master_keys))
-        machine = Machine(self.sockets, host.folder, blocking, soon, host.boot, Random(), time.time, keys)
+        machine = Machine(self.sockets, host.folder, blocking, soon, host.boot, Random(), time.time, keys, host.origins)
         self.node: Node = make_node(machine)
         self.clients = Clients(self.node, pass_on)
 

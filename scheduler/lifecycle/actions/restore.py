@@ -28,6 +28,7 @@ from scheduler.drivers.boot_settings import (
 from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, Hypervisor, NextSr, PowerAction, Refused
+from scheduler.drivers.replication import RING_SR
 from scheduler.errors import RequestError
 from scheduler.lifecycle.actions.backups import part_of, room_by_sr, take_room_beside
 from scheduler.lifecycle.actions.changes import Subject, configure_restored
@@ -157,7 +158,9 @@ async def restore_volumes(job: Job) -> Outcome:
     if server.state is ServerState.ERROR:
         raise Refused(server.fault)
     backup, wanted = await read_backup(job), job.data(RestoreNewData).volumes
-    offered = {name for sr in job.tools.chooser.srs() if server.host_id in sr.host_ids for name in sr.volume_types}
+    start_now = job.data(RestoreNewData).start_now
+    srs = [sr for sr in job.tools.chooser.srs() if server.host_id in sr.host_ids]
+    offered = {name for sr in srs if sr.sr_id == RING_SR or not start_now for name in sr.volume_types}
 
     def submit(connection: Connection) -> None:
         job.fenced(connection)
@@ -176,7 +179,7 @@ async def restore_volumes(job: Job) -> Outcome:
                     kind,
                     attached_s=transaction.now_s,
                 )
-                to_new_volume(transaction, backup, index, volume, server.host_id)
+                to_new_volume(transaction, backup, index, volume, server.host_id, start_now=start_now)
 
     def unfinished(connection: Connection) -> list[float]:
         for _, volume_id, name in wanted:

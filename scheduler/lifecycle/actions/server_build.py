@@ -32,6 +32,7 @@ from scheduler.lifecycle.actions.networks import put_nics, read_ports_to_build, 
 from scheduler.lifecycle.actions.server_delete import free_volumes, release_server
 from scheduler.lifecycle.actions.servers import read_server, state_change
 from scheduler.lifecycle.backups import in_place
+from scheduler.lifecycle.backups.lazy_restores import pinned_origin
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.clones import steps as clones
 from scheduler.lifecycle.observed.changes import STATES
@@ -152,7 +153,7 @@ async def create_server(job: Job) -> Outcome:
     cloned = clones.sources(job.task)
     further = clones.data_disks(server, srs) if image is None else from_image.data_disks(images, server, image, srs)
     if image is None and not cloned and not is_restored:
-        root = replace(root, image=await restored_image(job))
+        root = replace(root, image=await restored_image(job), origin=await pinned_origin(job, root.disk_id))
     services = await job.tools.database.look_up(read_services) if managed else None
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface(services) for port in managed]
     guest = await job.tools.database.look_up(lambda c: guest_of(c, server, interfaces, secrets=job.tools.secrets))

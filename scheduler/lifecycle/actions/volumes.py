@@ -14,6 +14,7 @@ from scheduler.errors import Conflict, NoValidSr, RequestError
 from scheduler.lifecycle.actions.held_builds import keep_if_in_doubt, require_no_unlisted_disk
 from scheduler.lifecycle.actions.servers import assert_identified
 from scheduler.lifecycle.backups import in_place
+from scheduler.lifecycle.backups.lazy_restores import pinned_origin
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.volumes.volume_limits import apply_limits
@@ -123,6 +124,7 @@ async def create_volume(job: Job) -> Outcome:
         copy_of=frozen or data.copy_of,
         image_id=image.id if image else "",
         copies=held.disks[0].copies,
+        origin=await pinned_origin(job, volume.id),
     )
     disk = await hypervisor.create_disk(spec, job.progress)
     if frozen:

@@ -67,6 +67,7 @@ class RestoredServer:
     network         its only network, instead of those that it was on
     disks           names of the disks that are restored beside the root disk; empty for all
     pool_networks   it may have NICs on the pools' own networks; otherwise those are left out, with a notice
+    start_now       its disks go on the ring, and fetch the backup while they are used
     """
 
     name: str
@@ -76,6 +77,7 @@ class RestoredServer:
     stopped: bool = False
     id: str = ""
     pool_networks: bool = True
+    start_now: bool = False
 
 
 def vm_of(server: ServerRecord, inventory: PoolInventory) -> VmFacts:
@@ -150,7 +152,7 @@ def add_server(
     nics = [nic for nic in nics if nic not in left_out]
     plain = [(nic.network, nic.mac if replaces else "") for nic in nics if not nic.has_port]
     options, zone = ServerOptions.of(saved["options"]), check_zone(transaction, wanted.zone)
-    if backup.disks[0].volume_type == RING or options.storage == RING:
+    if wanted.start_now or backup.disks[0].volume_type == RING or options.storage == RING:
         options = replace(options, storage=RING if has_ring_in(connection, zone) else "")
     server = ServerRecord(
         wanted.id or transaction.new_id(),

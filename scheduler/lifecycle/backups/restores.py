@@ -12,6 +12,7 @@ from dataclasses import replace
 from ringstead_common.messages import short
 from scheduler.backups.manifest import Manifest
 from scheduler.drivers.hypervisor import Gone, ImageSource
+from scheduler.drivers.replication import RING
 from scheduler.errors import RequestError
 from scheduler.formats.public_names import zone_label
 from scheduler.lifecycle.backups import description
@@ -119,19 +120,34 @@ def to_new_server(
             name += f"-{volume_id[-8:]}"
         volumes.append((index, volume_id, name))
     server, plain_nics, notices = description.add_server(transaction, manifest, wanted, macs_in_pools)
-    root = BuildData(backup=backup.id, plain_cards=tuple(plain_nics), stopped=True)
+    root = BuildData(backup=backup.id, plain_cards=tuple(plain_nics), stopped=True, start_now=wanted.start_now)
     build = transaction.submit("build", server.id, server.project, **root)
-    data = RestoreNewData(backup=backup.id, volumes=tuple(volumes), start=not wanted.stopped, notices=tuple(notices))
+    data = RestoreNewData(
+        backup=backup.id,
+        volumes=tuple(volumes),
+        start=not wanted.stopped,
+        notices=tuple(notices),
+        start_now=wanted.start_now,
+    )
     return server, build, transaction.submit("restore-new", server.id, server.project, **data)
 
 
 def to_new_volume(
-    transaction: TransactionContext, backup: BackupRecord, index: int, volume: VolumeRecord, near_host: str = ""
+    transaction: TransactionContext,
+    backup: BackupRecord,
+    index: int,
+    volume: VolumeRecord,
+    near_host: str = "",
+    *,
+    start_now: bool = False,
 ) -> TaskRecord:
     """Record the volume and have it made from that disk. RequestError, NameTaken."""
     check_name("volume", volume.name)
     store.add(transaction.connection, replace(volume, type_id=type_id_of(transaction, volume.type)))
-    data = VolumeCreateData(near_host=near_host, backup=backup.id, disk_index=index)
+    storage = RING if start_now else ""
+    data = VolumeCreateData(
+        near_host=near_host, storage=storage, backup=backup.id, disk_index=index, start_now=start_now
+    )
     return transaction.submit("volume-create", volume.id, volume.project, **data)
 
 

@@ -9,7 +9,7 @@ and counts a copy as current only while the copy's own host answers too.
 Rejected: calling a copy away because its host is silent. The host's disk service is another process and may still work,
 so guests would be said to wait while they run.
 
-Invariant: only a disk that has lost nothing, and whose copies are all confirmed as current, is `safe`.
+Invariant: only a disk that has lost nothing, needs no backup, and whose copies are all confirmed as current, is `safe`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from enum import StrEnum
 from operator import attrgetter
 from typing import Final
 
+from scheduler.drivers.origins import FetchFacts
 from scheduler.drivers.replication import COPIES, CopyState, LostRange
 from scheduler.pools.safety.encryption import Encrypted
 
@@ -39,6 +40,8 @@ class Safety(StrEnum):
     UNKNOWN = "unknown"
     LOCAL = "local"
     DEGRADED = "degraded"
+    FETCHING = "fetching"
+    """All its copies are current, but some of its content is still only in a backup."""
     SHARED = "shared"
     SAFE = "safe"
 
@@ -93,6 +96,7 @@ class DiskSafety:
     encrypted: Encrypted = Encrypted.NO
     encrypted_text: str = "no"
     """The same in words, with the progress of a conversion."""
+    fetch: FetchFacts | None = None
 
     @property
     def waits_for_room(self) -> bool:
@@ -107,7 +111,10 @@ class DiskSafety:
         if not self.copies:
             return self
         copies = tuple([Copy(c.state, zone=c.zone, progress=c.progress, incoming=c.incoming) for c in self.copies])
-        return replace(self, copies=copies, damage="")
+        fetch = self.fetch
+        if fetch is not None and fetch.problem:
+            fetch = replace(fetch, problem="the backup cannot be read now")
+        return replace(self, copies=copies, damage="", fetch=fetch)
 
 
 _IS_FULL: Final = attrgetter("is_full")
@@ -125,6 +132,7 @@ def judge(
     host: str = "",
     damage: str = "",
     lost: tuple[LostRange, ...] = (),
+    fetch: FetchFacts | None = None,
 ) -> DiskSafety:
     """Judge how safe a disk is.
 
@@ -132,7 +140,9 @@ def judge(
     """
     if copies is None:
         return _SHARED if shared else _LOCAL
-    found = replace(_judge_copies(copies, host, damage), lost=lost)
+    found = replace(_judge_copies(copies, host, damage), lost=lost, fetch=fetch)
+    if fetch is not None and found.state is Safety.SAFE:
+        found = replace(found, state=Safety.FETCHING, text=f"{found.text}, but they still need {fetch.origin.title}")
     if lost and found.state not in (Safety.STALLED, Safety.UNKNOWN):
         text = "some of its sectors are damaged in all copies, so reads of them fail"
         found = replace(found, state=Safety.DAMAGED, survives_host=False, text=text)

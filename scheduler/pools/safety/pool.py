@@ -157,11 +157,20 @@ class PoolDisks:
         vm = self._users.get(disk.disk_id)
         host = self.hosts.get(vm.host or vm.home) if vm else None
         name, incoming = host.name if host else "", replication.incoming
-        key = (name, replication.damage, replication.lost, incoming, *map(_judged_part, replication.copies))
+        key = (
+            name,
+            replication.damage,
+            replication.lost,
+            replication.fetch,
+            incoming,
+            *map(_judged_part, replication.copies),
+        )
         if key not in self._alike:
             copies = sorted(map(self._copy, replication.copies), key=lambda copy: copy.zone)
             copies += [replace(self._copy(incoming), incoming=True)] if incoming else []
-            self._alike[key] = judge(copies, host=name, damage=replication.damage, lost=replication.lost)
+            self._alike[key] = judge(
+                copies, host=name, damage=replication.damage, lost=replication.lost, fetch=replication.fetch
+            )
         return replace(
             self._alike[key],
             scrubbed_s=replication.scrubbed_s,

@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import Final
 
 from scheduler.drivers.hypervisor import PowerState
+from scheduler.drivers.origins import FetchFacts
 from scheduler.drivers.replication import COPIES, COPY_KEYS, LACKS_KEY
 from scheduler.pools.safety.disks import (
     AWAY,
@@ -34,7 +35,7 @@ from scheduler.pools.safety.stores import StoreHealth, slow_troubles, space_trou
 from scheduler.pools.safety.words import counted, listed, unverified_text
 
 RECOVER: Final = "ringstead volume ring recover"
-RING_STATES: Final = (Safety.SAFE, Safety.DEGRADED, Safety.STALLED, Safety.DAMAGED, Safety.UNKNOWN)
+RING_STATES: Final = (Safety.SAFE, Safety.FETCHING, Safety.DEGRADED, Safety.STALLED, Safety.DAMAGED, Safety.UNKNOWN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,6 +278,20 @@ def _troubles(disks: Sequence[RingDisk]) -> Iterator[Trouble]:
             f"{_disks(len(found), 'has', 'have')} {fewest} of {COPIES} copies ({_titles(found)}): do not stop {needed}"
         )
         yield Trouble(Safety.DEGRADED, text, _remedy(found))
+    if fetches := [disk.safety.fetch for disk in disks if disk.safety.fetch]:
+        yield _fetching([disk for disk in disks if disk.safety.fetch], fetches)
+
+
+def _fetching(disks: Sequence[RingDisk], fetches: Sequence[FetchFacts]) -> Trouble:
+    """Return the trouble of the disks that have started from a backup, and still need it."""
+    done = percent(sum(fetch.progress for fetch in fetches) / len(fetches))
+    text = f"{_disks(len(disks), 'still needs its', 'still need their')} backup, {done} fetched ({_titles(disks)})"
+    remedy = "keep the object store running until that is done"
+    if problem := next((fetch.problem for fetch in fetches if fetch.problem), ""):
+        remedy = f"guests wait for blocks that they lack until the backup can be read: {problem}"
+    elif any(fetch.is_paused for fetch in fetches):
+        remedy = "the fetch is paused; run `ringstead volume ring set --resume-fetch`"
+    return Trouble(Safety.FETCHING, text, remedy)
 
 
 def _failures(disks: Sequence[RingDisk]) -> Iterator[Trouble]:

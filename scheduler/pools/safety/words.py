@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from scheduler.drivers.origins import FetchFacts
     from scheduler.drivers.replication import LostRange
 
 NAMES_MAX: Final = 4
 ANSWERS: Final = {True: "yes", False: "no", None: "unknown"}
+
+
+def fetch_text(fetch: FetchFacts, size_text: Callable[[int], str]) -> str:
+    """Say how far a disk has fetched its origin: `40% of backup nightly (4 GiB fetched, 6 GiB left), paused`."""
+    amounts = f"{size_text(fetch.fetched_bytes)} fetched"
+    if fetch.left_bytes is not None:
+        amounts += f", {size_text(fetch.left_bytes)} left"
+    text = f"{int(fetch.progress * 100)}% of {fetch.origin.title} ({amounts})"
+    if fetch.is_paused:
+        text += ", paused"
+    return f"{text}; it waits: {fetch.problem}" if fetch.problem else text
 
 
 def storage_answer(*, copies: int, shared: bool, is_store: bool) -> str:

@@ -18,6 +18,7 @@ from scheduler.backups.repository import Repository, stored_backups
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
 from scheduler.lifecycle.backups.description import RestoredServer
+from scheduler.lifecycle.backups.lazy_restores import check_can_start_now
 from scheduler.lifecycle.backups.operations import Source
 from scheduler.managed_databases.problems import problems_of
 from scheduler.networks.operations.hosts import check_unmanaged
@@ -256,7 +257,14 @@ async def restore_new_server(request: RestoreNewServer, context: Context) -> Ser
     context.require("server", request.server, request.project)
     controller = context.controller
     wanted = RestoredServer(
-        request.server, request.zone, request.network, request.disks, request.stopped, request.id, context.is_operator
+        request.server,
+        request.zone,
+        request.network,
+        request.disks,
+        request.stopped,
+        request.id,
+        context.is_operator,
+        request.start_now,
     )
     backup = await controller.read(lambda c: operations.complete_backup(c, request.name, request.project))
     manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id, certain=False)
@@ -265,6 +273,8 @@ async def restore_new_server(request: RestoreNewServer, context: Context) -> Ser
 
     def create(transaction: TransactionContext) -> tuple[int, ServerWork]:
         connection = transaction.connection
+        if request.start_now:
+            check_can_start_now(transaction, controller.tools, request.zone)
         if request.network and not references.named_network(
             connection, request.network, request.project, pools_too=wanted.pool_networks
         ):
@@ -300,6 +310,8 @@ async def restore_new_volume(request: RestoreNewVolume, context: Context) -> Vol
         connection, volume_id = transaction.connection, request.id or transaction.new_id()
         backup = operations.complete_backup(connection, request.name, request.project)
         index = restores.one_disk(backup, request.disk)
+        if request.start_now:
+            check_can_start_now(transaction, context.tools, request.zone)
         host = (
             references.mentioned(connection, ServerRecord, request.near, request.project).host_id
             if request.near
@@ -316,7 +328,7 @@ async def restore_new_volume(request: RestoreNewVolume, context: Context) -> Vol
             request.type,
             zone,
         )
-        task = restores.to_new_volume(transaction, backup, index, volume, host)
+        task = restores.to_new_volume(transaction, backup, index, volume, host, start_now=request.start_now)
         return VolumeWork(volume_details(connection, store.get(connection, VolumeRecord, volume_id)), task.id)
 
     answer = await context.request(create)

@@ -92,3 +92,5 @@ class RestoreNewData(BackupData, StartData):
     """(index of the backup's disk, id, name) of each new volume."""
     in_place: bool = field(default=False, metadata=OMIT_DEFAULT)
     """The server is not new, so a failure does not delete it."""
+    start_now: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """See `NewDiskData.start_now`."""

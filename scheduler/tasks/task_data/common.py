@@ -54,6 +54,8 @@ class NewDiskData(TaskData):
     """Which of the backup's disks."""
     in_place: bool = field(default=False, metadata=OMIT_DEFAULT)
     """Its subject was lost, and keeps its record. See `scheduler.lifecycle.backups.in_place`."""
+    start_now: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """The disk is on the ring, and fetches the backup while it is used. Only in data format 5."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

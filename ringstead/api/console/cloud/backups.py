@@ -186,6 +186,7 @@ async def _restore_form(visit: Visit) -> Form:
     if verb == "new-server":
         fields.append(select("network", "Network", {"": "As in the backup"} | await things.network_choices(visit)))
         fields.append(Field("stopped", "Do not start it", "checkbox"))
+    fields.append(Field("start_now", "Use it at once, on the ring, while its data is fetched", "checkbox"))
     return Form(fields)
 
 
@@ -199,9 +200,11 @@ def _disks(visit: Visit) -> tuple[str, ...]:
 @routes.action("/backups/new-server", "Restore as new server", cloud("backup.restore-new-server"), form=_restore_form)
 async def new_server(visit: Visit) -> Done:
     given = {name: visit.text(name, "") for name in ("zone", "network", "id")}
-    name, stopped = visit.text("new_name"), visit.flag("stopped")
+    name, stopped, start_now = visit.text("new_name"), visit.flag("stopped"), visit.flag("start_now")
     work = await visit.ask(
-        backups.RestoreNewServer(*target(visit), name, disks=_disks(visit), stopped=stopped, **given)
+        backups.RestoreNewServer(
+            *target(visit), name, disks=_disks(visit), stopped=stopped, start_now=start_now, **given
+        )
     )
     return Done(f"Restore {name}", task_id=work.task_id, go=url("/servers/show", key_of(work.server.record)))
 
@@ -209,7 +212,10 @@ async def new_server(visit: Visit) -> Done:
 @routes.action("/backups/new-volume", "Restore as new volume", cloud("backup.restore-new-volume"), form=_restore_form)
 async def new_volume(visit: Visit) -> Done:
     name, given = visit.text("new_name"), {name: visit.text(name, "") for name in ("zone", "id")}
-    work = await visit.ask(backups.RestoreNewVolume(*target(visit), name, _disks(visit)[0], **given))
+    start_now = visit.flag("start_now")
+    work = await visit.ask(
+        backups.RestoreNewVolume(*target(visit), name, _disks(visit)[0], start_now=start_now, **given)
+    )
     return Done(f"Restore {name}", task_id=work.task_id, go=url("/volumes/show", key_of(work.volume.record)))
 
 

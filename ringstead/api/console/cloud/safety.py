@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from ringstead.api.console.frame.view import Badge, Cell, Meter, Notice, Table, Tone
+from ringstead.settings.sizes import size_text
 from scheduler.formats.public_names import zone_label
 from scheduler.pools.safety.disks import AWAY, BEHIND, CURRENT, FAILED, Copy, DiskSafety, Safety
 from scheduler.pools.safety.encryption import Encrypted, summary_text
 from scheduler.pools.safety.ring import percent
-from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, lost_text
+from scheduler.pools.safety.words import ANSWERS, checksums_text, copy_problems, fetch_text, lost_text
 
 HEADING: Final = "Survives its host"
 _TONES: Final[Mapping[Safety, Tone]] = {
@@ -19,6 +20,7 @@ _TONES: Final[Mapping[Safety, Tone]] = {
     Safety.UNKNOWN: "warn",
     Safety.LOCAL: "plain",
     Safety.DEGRADED: "warn",
+    Safety.FETCHING: "busy",
     Safety.SHARED: "good",
     Safety.SAFE: "good",
 }
@@ -54,10 +56,12 @@ def encryption_facts(disks: Sequence[DiskSafety], plain_parts: Sequence[str]) ->
 
 
 def safety_notices(safety: DiskSafety | None) -> Iterator[Notice]:
-    """What stops the guest, or has harmed its data."""
+    """What stops the guest, has harmed its data, or keeps that from being safe."""
     if safety and safety.state in _ALARMS:
         lost = f"Lost: {lost_text(safety.lost)}. An administrator can repair that." if safety.lost else ""
         yield Notice(_ALARMS[safety.state], "bad", [f"{safety.text.capitalize()}.", lost, safety.damage])
+    if safety and safety.fetch:
+        yield Notice("Its disk still needs its backup", "warn", [fetch_text(safety.fetch, size_text)])
 
 
 def copy_tables(disks: Sequence[DiskSafety]) -> list[Table[tuple[str, Copy]]]:

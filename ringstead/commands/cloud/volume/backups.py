@@ -50,9 +50,9 @@ if TYPE_CHECKING:
 
 
 _RESTORE_OPTIONS: Final = {
-    "new_server": {"zone", "network", "stopped"},
+    "new_server": {"zone", "network", "stopped", "start_now"},
     "into_server": set[str](),
-    "new_volume": {"zone", "near", "type"},
+    "new_volume": {"zone", "near", "type", "start_now"},
     "into_volume": set[str](),
 }
 
@@ -211,6 +211,9 @@ def verify(session: Session, **wanted: Any) -> None:
 @click.option("--zone", metavar="ZONE", help="Zone of the new server or volume.  [any]")
 @click.option("--network", metavar="NAME", help="Put the new server on this network alone.  [those that it was on]")
 @click.option("--stopped", is_flag=True, help="Do not start the new server.")
+@click.option(
+    "--start-now", is_flag=True, help="Use the new server or volume at once, on the ring; its data follows meanwhile."
+)
 @click.option("--near", metavar="SERVER", help="Put the new volume where this server's host can reach it.")
 @click.option("--type", metavar="TYPE", help="Type of the new volume.")
 @task_command
@@ -223,7 +226,7 @@ def restore(session: Session, **wanted: Any) -> None:
     all_options = set[str]().union(*_RESTORE_OPTIONS.values())
     for option in sorted(all_options - _RESTORE_OPTIONS[target]):
         if wanted[option]:
-            raise UsageError(f"--{option} cannot be combined with --{target.replace('_', '-')}")
+            raise UsageError(f"--{option} cannot be combined with --{target}".replace("_", "-"))
     which = (wanted["name"], wanted["project"], wanted[target])
     options = given(**{option: wanted[option] for option in _RESTORE_OPTIONS[target]})
     disks = wanted["disks"]

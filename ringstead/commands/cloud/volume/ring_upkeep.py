@@ -62,6 +62,12 @@ def show(session: Session) -> None:
 @click.option(
     "--encrypt/--no-encrypt", "encrypts", default=None, help="Whether new disks are encrypted.  [on in new clusters]"
 )
+@click.option(
+    "--pause-fetch/--resume-fetch",
+    "pauses_fetches",
+    default=None,
+    help="Whether disks that have started from a backup fetch only the blocks that are read.  [resumed]",
+)
 @pass_session
 def set_(
     session: Session,
@@ -70,13 +76,15 @@ def set_(
     replace_after: int | None,
     failover_after: int | None,
     encrypts: bool | None,
+    pauses_fetches: bool | None,
 ) -> None:
     """Set the pace of upkeep, and whether new disks are encrypted."""
     rate = parse_rate_limit(repair_rate, unlimited="unlimited")
-    request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after, encrypts)
+    request = SetRingUpkeep(rate, scrub_every, replace_after, failover_after, encrypts, pauses_fetches)
     if request == SetRingUpkeep():
         raise UsageError(
-            "nothing to set: give --repair-rate, --scrub-every, --replace-after, --failover-after or --encrypt"
+            "nothing to set: give --repair-rate, --scrub-every, --replace-after, --failover-after, --encrypt "
+            "or --pause-fetch"
         )
     _show(session.send(request, typed=True), session.as_json)
 
@@ -109,6 +117,7 @@ def _show(found: RingUpkeep, as_json: bool) -> None:
             ("replace after", _period_text(settings.replace_after_s)),
             ("failover after", _period_text(settings.failover_after_s)),
             ("new disks", "encrypted" if settings.encrypts else "not encrypted"),
+            ("fetch", "paused: disks take from their backups only what is read" if settings.pauses_fetches else ""),
             *map(_line, found.replacements),
             *(("problem", problem) for problem in found.problems),
         ]

@@ -16,6 +16,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Progress, Refused, TryAgain, WrongState
 from scheduler.drivers.limits import DISK_BYTES_MAX
+from scheduler.drivers.origins import Origin
 from scheduler.libvirt.agent.access import require_group, shared_group
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.disks.merging import merge_briefly
@@ -29,7 +30,7 @@ from scheduler.libvirt.agent.storage.folder import label
 from scheduler.libvirt.agent.storage.ring import RingStorage
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.blocks import opened_disk
-from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, OpenDisk
+from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, MakeLazyDisk, OpenDisk
 from scheduler.libvirt.calls.ring import UNLISTED
 from scheduler.libvirt.model import Disk, local_sr
 from scheduler.libvirt.wire import Agent, relay
@@ -52,7 +53,9 @@ async def open_local_storage(host: Host) -> None:
     host.storages[sr] = Directory(path, sr, f"{host.name}-local", host.uuid, shared=False)
 
 
-async def make_disk(host: Host, call: MakeDisk, channel: Channel, fetched: Fetched | None = None) -> Disk | None:
+async def make_disk(
+    host: Host, call: MakeDisk, channel: Channel, fetched: Fetched | None = None, *, origin: Origin | None = None
+) -> Disk | None:
     disk, storage = call.disk, host.storage(call.disk.sr)
     async with AsyncExitStack() as stack:
         content: Content | Fetched | None = fetched
@@ -73,9 +76,17 @@ async def make_disk(host: Host, call: MakeDisk, channel: Channel, fetched: Fetch
             content = await uploaded(call.upload, channel.pieces())
         elif call.image_id:
             return None
-        disk = _sized(disk, 0 if content is None else content.size_bytes)
+        sized = content or origin
+        disk = _sized(disk, 0 if sized is None else sized.size_bytes)
         disk = replace(disk, unfinished=False)
-        return await make_filled(storage, disk, content, channel.progress, is_new=call.is_new, encrypts=call.encrypts)
+        return await make_filled(
+            storage, disk, content, channel.progress, is_new=call.is_new, encrypts=call.encrypts, origin=origin
+        )
+
+
+async def make_lazy_disk(host: Host, call: MakeLazyDisk, channel: Channel) -> Disk | None:
+    await host.backup_worker.require_running()  # without one, the guest would wait for good
+    return await make_disk(host, call.make, channel, origin=call.origin)
 
 
 async def find_earlier(storage: Storage, call: MakeDisk) -> Disk | None:
@@ -121,10 +132,11 @@ async def make_filled(
     *,
     is_new: bool = False,
     encrypts: bool = False,
+    origin: Origin | None = None,
 ) -> Disk:
     """Create a disk and fill it. It stays unfinished if `disk` is. After a failure it is deleted.
 
-    For `is_new` and `encrypts`, see `MakeDisk`.
+    For `is_new` and `encrypts`, see `MakeDisk`. Only the ring takes an `origin`.
     """
 
     def ours(found: Disk) -> Disk:
@@ -134,8 +146,9 @@ async def make_filled(
 
     try:
         if isinstance(storage, RingStorage):
-            await storage.create(disk, is_new=is_new, encrypts=encrypts)
+            await storage.create(disk, is_new=is_new, encrypts=encrypts, origin=origin)
         else:
+            assert origin is None
             await storage.create(replace(disk, unfinished=True))
         if content is not None:
             async with opened(storage, disk) as image:
@@ -291,4 +304,10 @@ def _probed(stream: trio.abc.Stream) -> trio.abc.Stream:
     return stream
 
 
-HANDLERS: Final[Handlers] = {MakeDisk: make_disk, GrowDisk: grow_disk, DeleteDisk: delete_disk, OpenDisk: open_disk}
+HANDLERS: Final[Handlers] = {
+    MakeDisk: make_disk,
+    MakeLazyDisk: make_lazy_disk,
+    GrowDisk: grow_disk,
+    DeleteDisk: delete_disk,
+    OpenDisk: open_disk,
+}

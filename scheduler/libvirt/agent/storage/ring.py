@@ -23,12 +23,14 @@ import libvirt_qemu
 
 from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, SrFacts, TryAgain, Unreachable
+from scheduler.drivers.origins import Origin
 from scheduler.drivers.replication import RING
 from scheduler.libvirt.agent.connection import Libvirt
 from scheduler.libvirt.agent.storage.base import QemuImage, Running
 from scheduler.libvirt.calls.ring import (
     RING_SR,
     ChangeRingDisk,
+    CreateLazyRingDisk,
     CreateRingDisk,
     DeleteRingDisk,
     ExportRingDisk,
@@ -121,9 +123,15 @@ class RingStorage:
                     raise
         return disk
 
-    async def create(self, disk: Disk, *, is_new: bool = False, encrypts: bool = False) -> None:
-        """See `Storage.create`, and `CreateRingDisk` for the options."""
-        await self.call(CreateRingDisk(replace(disk, unfinished=True, replication=None), is_new, encrypts))
+    async def create(
+        self, disk: Disk, *, is_new: bool = False, encrypts: bool = False, origin: Origin | None = None
+    ) -> None:
+        """See `Storage.create`, and `CreateRingDisk` and `CreateLazyRingDisk` for the options."""
+        disk = replace(disk, unfinished=True, replication=None)
+        if origin is None:
+            await self.call(CreateRingDisk(disk, is_new, encrypts))
+        else:
+            await self.call(CreateLazyRingDisk(disk, is_new, encrypts, origin=origin))
 
     async def element(self, disk: Disk) -> Element:
         """See `Storage.element`. Without the host's cache, a live migration is safe."""

@@ -84,7 +84,7 @@ class Ring:
         if has_checksums:
             wrapping = self._wrapping(keys, members, earlier)
             problems += wrapping_problems(hosts.view, keys, wrapping, encrypts=wanted.encrypts)
-            wanted = replace(wanted, master_id=wrapping.master_id)
+            wanted = replace(wanted, master_id=wrapping.master_id, pauses_fetches=settings.pauses_fetches)
         return sorted([*problems, *await self._tell(wanted, digests, earlier)])
 
     async def _encrypts(self, settings: RingSettings) -> bool:
@@ -122,7 +122,7 @@ class Ring:
         def variant(is_earlier: bool, kept_id: str) -> tuple[RingConfig, str]:
             """Return what such a host would store, and its digest. An earlier release drops the switches."""
             if is_earlier:
-                config = replace(wanted, checksums=False, master_id="", encrypts=False)
+                config = replace(wanted, checksums=False, master_id="", encrypts=False, pauses_fetches=False)
             else:
                 config = replace(wanted, master_id=wanted.master_id or kept_id)
             return config, config.digest

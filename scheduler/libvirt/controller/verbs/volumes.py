@@ -17,7 +17,7 @@ from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import RING_SR
 from scheduler.libvirt.blocks import allocated_blocks, data_blocks, opened_disk, read_block, read_blocks
 from scheduler.libvirt.calls.backup_data import RestoreDisk
-from scheduler.libvirt.calls.disks import GrowDisk, MakeDisk, Source, Upload
+from scheduler.libvirt.calls.disks import GrowDisk, MakeDisk, MakeLazyDisk, Source, Upload
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.verbs.backup_transfers import worker_errors
 from scheduler.libvirt.controller.verbs.ring import Ring
@@ -55,7 +55,9 @@ class Volumes:
         is_new = not self._hosts.view.copies_of(disk.disk_id)
         encrypts = self._needs_key(server_id, [spec, *siblings]) or await self._encrypts_all(spec)
         call = MakeDisk(disk, is_new=is_new, encrypts=encrypts)
-        if spec.image is not None:
+        if spec.origin is not None and spec.sr == RING_SR:
+            made = await send(MakeLazyDisk(call, spec.origin), progress)
+        elif spec.image is not None:
             made = await self._from_image(replace(call, image_id=spec.image_id), spec.image, send, progress)
         else:
             source = self.source(await self._hosts.disk(spec.copy_of)) if spec.copy_of else None

@@ -32,6 +32,7 @@ from scheduler.libvirt.ring_disks.calls import PauseWriter
 from scheduler.libvirt.ring_disks.catalog import Catalog, Listing
 from scheduler.libvirt.ring_disks.folder import Drive, StoreFolder
 from scheduler.libvirt.ring_disks.node import Machine, Node
+from scheduler.libvirt.ring_disks.origins import WorkerOrigins
 from scheduler.libvirt.ring_disks.pace import Pace
 from scheduler.libvirt.ring_disks.peers import Peer
 from scheduler.libvirt.ring_disks.serving import STOP_S_MAX, Serving, Surroundings, run_shielded
@@ -193,7 +194,8 @@ async def work(
 ) -> None:
     """Run a worker of the host with that name and folder, until the service ends it or this is cancelled."""
     own = folder / ring.FOLDER
-    host = Surroundings(name, access, assignment.boot, partial(_OneSetFolder, assignment.group, own), load_master_keys)
+    one_set = partial(_OneSetFolder, assignment.group, own)
+    host = Surroundings(name, access, assignment.boot, one_set, load_master_keys, WorkerOrigins(name, folder, access))
     service = Agent(name, f"{UNIX}{own / ring.CONTROL_SOCKET}", access)
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(socket.socket(fileno=assignment.listener_fd)))
     async with trio.open_nursery() as outer:

@@ -271,8 +271,8 @@ class Service(Process):
             self.random,
             lambda: BASE_US / 1e6 + self.world.now_s + host.clock_error_s,
             DiskKeys(self._load_master_keys, self.random_bytes),
-            host.ring.geometry,
             host.ring.origins,
+            host.ring.geometry,
         )
         self.node = Node(host.name, machine, self.world.nursery)
         self.world.start(self, self._run)
