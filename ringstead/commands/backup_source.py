@@ -89,13 +89,19 @@ def open_backup_with_key(source: BackupSource) -> Iterator[tuple[Backup, Recover
 
 def read_recovery_key(file: str | None, wanted_id: str = "") -> RecoveryKey:
     """Read the recovery key from this file, the environment or a prompt. Raises UsageError."""
-    if file is not None:
-        return recovery_key_in(file, "--recovery-key-file")
-    if text := os.environ.get(KEY_VARIABLE, "").strip():
-        return _parsed_key(text)
+    if (key := given_recovery_key(file)) is not None:
+        return key
     if not sys.stdin.isatty():
         raise UsageError(f"this needs the recovery key: give --recovery-key-file, or set {KEY_VARIABLE}")
     return prompt_for_recovery_key(wanted_id)
+
+
+def given_recovery_key(file: str | None) -> RecoveryKey | None:
+    """Read the recovery key from this file or the environment; None if neither is given. Raises UsageError."""
+    if file is not None:
+        return recovery_key_in(file, "--recovery-key-file")
+    text = os.environ.get(KEY_VARIABLE, "").strip()
+    return _parsed_key(text) if text else None
 
 
 def prompt_for_recovery_key(wanted_id: str) -> RecoveryKey:

@@ -20,15 +20,16 @@ if TYPE_CHECKING:
 
 @click.group(cls=Group)
 def recovery() -> None:
-    """The recovery key, which opens backups of control data."""
+    """The recovery key, which opens the backups of a lost cluster."""
 
 
 @recovery.command()
-@click.option("--replace", is_flag=True, help="Replace the present key. Earlier backups still need that one.")
+@click.option("--replace", is_flag=True, help="Replace the present key. Earlier backups of control data still need it.")
 @data_option
 @config_option
 def create(replace: bool, data: Path, config: Path | None) -> None:
     """Make a recovery key, and print it once."""
+    from proxy.store.encryption.backup_keys import current_backup_secret
     from ringstead.commands.access import Target, with_store
 
     key_file = Target(data, config).settings().cluster_key_file
@@ -39,7 +40,11 @@ def create(replace: bool, data: Path, config: Path | None) -> None:
             raise UsageError(f"the cluster has the recovery key {present.recovery_id}; if it is lost, add --replace")
         await make_recovery_key(store, present, key_file)
         if present:
-            click.echo(f"Earlier backups need the key {present.recovery_id}. Next: ringstead backup control run")
+            click.echo(
+                f"Earlier backups of control data need the key {present.recovery_id}. Next: ringstead backup control run"
+            )
+        if present and current_backup_secret((await store.keys.stored()).keyring):
+            click.echo("It also still opens servers' backups. If others know it: ringstead backup encrypt --new-key")
 
     with_store(data, config, work)
 
@@ -62,10 +67,11 @@ def check(recovery_key_file: str | None, data: Path, config: Path | None) -> Non
 
 
 async def make_recovery_key(store: ObjectStore, present: SiteKey | None, key_file: Path) -> None:
-    """Print a new recovery key, put it in force, and deposit the cluster keys for it. Raises RingsteadError.
+    """Print a new recovery key, put it in force, and seal the cluster keys and the backup keys for it.
 
-    It is printed first. Otherwise a crash could leave a key in force that nobody has seen.
+    It is printed first. Otherwise a crash could leave a key in force that nobody has seen. Raises RingsteadError.
     """
+    from proxy.store.backup_encryption import BackupEncryption
     from proxy.store.encryption.recovery_key import KEY_BYTES, SALT_BYTES, RecoveryKey
     from proxy.store.model import StoreError
     from ringstead.control_data.key_deposits import deposit_keys
@@ -83,4 +89,10 @@ async def make_recovery_key(store: ObjectStore, present: SiteKey | None, key_fil
     except StoreError as error:
         raise RingsteadError(
             f"the key is in force, but no copy of the cluster keys is sealed for it ({error}); make a backup now"
+        ) from error
+    try:
+        await BackupEncryption(store).store_copies()
+    except StoreError as error:
+        raise RingsteadError(
+            f"the key is in force, but does not open servers' backups yet ({error}); see `ringstead status`"
         ) from error

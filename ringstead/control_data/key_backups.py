@@ -19,8 +19,10 @@ from typing import Final
 
 import trio
 
+from proxy.monitoring.health.names import listed
 from proxy.monitoring.health.verdict import Level
 from proxy.store.data_format import has_format_5
+from proxy.store.encryption.backup_keys import backup_secrets
 from proxy.store.model import StoreError
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.stored import JSON
@@ -91,17 +93,19 @@ async def _check(
     store: ObjectStore, settings: ProxyConfig, of_disks: Collection[str], *, is_scheduled: bool
 ) -> list[Finding]:
     stored = await store.keys.stored(certain=True)
-    users = [name for name, is_used in (("disks", of_disks), ("objects", stored.keyring.keys)) if is_used]
+    of_backups = backup_secrets(stored.keyring)
+    uses = (("disks", of_disks), ("objects", stored.keyring.keys), ("server backups", of_backups))
+    users = [name for name, is_used in uses if is_used]
     if not users:
         return []
     needed = {*of_disks, master_id(MasterKeyFile(settings).load()[-1])}
-    if stored.keyring.keys:
+    if stored.keyring.keys or of_backups:
         needed.add(master_id(stored.master_key))
     noted = _unpack((await store.records.read(RECORD)).data)
     saved = {*noted["scheduled"], *noted["by_hand"]}
     if needed <= saved:
         return []
-    return [_finding(" and ".join(users), has_earlier=bool(saved), is_scheduled=is_scheduled)]
+    return [_finding(listed(users, "and"), has_earlier=bool(saved), is_scheduled=is_scheduled)]
 
 
 def _finding(users: str, *, has_earlier: bool, is_scheduled: bool) -> Finding:

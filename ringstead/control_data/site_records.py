@@ -14,16 +14,14 @@ Invariants:
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 import msgpack
 
 from proxy.sites.registry import RECORD, Contents, LinkEntry, Remote
-from proxy.store.backup_container import CONTAINER, create_backup_container
-from proxy.store.bucket_settings.site_rules import REPLICATION, Link, Replication, pack, unpack
-from proxy.store.model import NoSuchContainer
+from proxy.store.backup_container import CONTAINER, backup_links, create_backup_container
+from proxy.store.bucket_settings.site_rules import REPLICATION, Replication, pack, unpack
 from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.store import ObjectStore
 from ringstead.control_data.archive import SavedRecord
@@ -42,13 +40,6 @@ async def read_sites(store: ObjectStore) -> list[SavedRecord]:
         saved = without_ids(pack(Replication((replace(link, rules=rules),))))
         records.append(SavedRecord(BACKUP_LINKS, link.target, "", saved.encode()))
     return records
-
-
-async def backup_links(store: ObjectStore) -> tuple[Link, ...]:
-    """Return the links by which server backups are replicated. Raises StoreError."""
-    with suppress(NoSuchContainer):
-        return (await store.settings(RESERVED_ACCOUNT, CONTAINER)).links
-    return ()
 
 
 async def write_site(store: ObjectStore, record: SavedRecord) -> None:

@@ -38,6 +38,7 @@ _HEADLINES: Final = {
     "images-lost": "Some images are lost",
     "database-archive": "The backups of some databases are behind",
     "control-backup": "The backups of the control data need attention",
+    "backup-keys": "Some replicated backups could not be recovered",
     "single-copy": "Some servers have a single copy",
     "single-copy-volumes": "Some volumes have a single copy",
     "one-controller": "No other controller would take over",

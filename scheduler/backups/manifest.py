@@ -126,6 +126,11 @@ def _framed(line: bytes, body: bytes) -> bytes:
     return line + b"\n" + hashlib.sha256(body).digest() + body
 
 
+def claims_format_1(data: bytes) -> bool:
+    """Tell whether an object begins like a manifest of format 1."""
+    return data.startswith(_LISTS + b"\n")
+
+
 def key_id_of(data: bytes) -> str:
     """Return the id of the key that a stored manifest claims to have; empty for format 1, and for what is no manifest."""
     start = len(_TREES) + 1 + _DIGEST_BYTES

@@ -84,6 +84,13 @@ class Repository:
         key = await self._key(await trio.to_thread.run_sync(key_id_of, data))
         return await trio.to_thread.run_sync(decode, data, backup_id, self.source_id, key), len(data)
 
+    async def is_encrypted(self, backup_id: str) -> bool:
+        """Tell whether a backup names a secret key. Its manifest is not parsed. Raises Missing."""
+        data = await self.store.get(self.manifest_prefix + backup_id, certain=False)
+        if data is None:
+            raise Missing(f"the manifest of backup {backup_id} is missing")
+        return await trio.to_thread.run_sync(key_id_of, data) not in ("", PLAIN.id)
+
     async def delete_manifest(self, backup_id: str, confirm: Confirm | None = None) -> bool:
         """Whether it is gone: False if it is locked."""
         return await self.store.delete(self.manifest_prefix + backup_id, confirm)

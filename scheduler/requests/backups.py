@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import field
 from typing import TYPE_CHECKING
 
-from scheduler.requests.base import InProject, Request, deferred
+from scheduler.requests.base import AnswerJson, InProject, Request, deferred
 
 if TYPE_CHECKING:
     from scheduler.answers.as_json.backups import (
@@ -62,6 +62,13 @@ class ShowBackup(Request["BackupRecord", "OneBackupJson"], action="backup.show")
     project: str = ""
 
 
+class ShowBackupEncryption(Request["bool | None", "AnswerJson[bool | None]"], action="backup.encryption-show"):
+    """Tell whether a backup is encrypted, by its manifest. None if it has none yet, or the store does not answer."""
+
+    name: str
+    project: str = ""
+
+
 class VerifyBackup(InProject["BackupWork", "BackupWorkJson"], action="backup.verify"):
     """Check every block; with `restore`, by a test restore."""
 
@@ -80,10 +87,12 @@ class RecoverBackup(Request["BackupWork"], action="backup-replica.recover"):
     """Copy a backup from `bucket`, which is `BUCKET` or `REMOTE/BUCKET`. For administrators only.
 
     `backup` is the record in its manifest there, with the project that gets it. The task is 0 if it is available already.
+    `allow_unsigned` says whether it may be one that is not encrypted. None: unless the bucket should have encrypted ones.
     """
 
     backup: BackupRecord
     bucket: str
+    allow_unsigned: bool | None = None
 
 
 class CheckForLosses(Request["Losses"], action="backup-replica.find-losses"):

@@ -39,7 +39,7 @@ class SafetyView:
         links = context.pools.links
         self._pools = {key: disks for key, link in links.items() if (disks := link.disks())}
         self._sees_hosts = context.sees("host", "")
-        self._encrypts_objects = context.tools.encrypts_objects
+        self._encrypts_backups = context.tools.encrypts_backups
 
     def of_volume(self, volume: VolumeRecord) -> DiskSafety | None:
         """Return how safe a volume's disk is, or None until it has one."""
@@ -69,8 +69,8 @@ class SafetyView:
             parts.append("some snapshots")
         if files := pool.plain_files(owner.id):
             parts.append(f"on its host, until it is stopped and started: {', '.join(files)}")
-        if self._encrypts_objects and await self._encrypts_objects() is False:
-            parts.append("backups, unless their bucket encrypts")
+        if self._encrypts_backups and await self._encrypts_backups() is False:
+            parts.append("backups, until `ringstead backup encrypt`")
         return tuple(parts)
 
     def _shown(self, safety: DiskSafety) -> DiskSafety:

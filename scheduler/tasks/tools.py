@@ -160,8 +160,8 @@ class Tools:
     """Whether no node can go back to release 0.4. It is also false while no device answers."""
     master_keys: Callable[[], Awaitable[MasterKeyIds]] | None = None
     """Finds the master key that is to wrap the keys of disks."""
-    encrypts_objects: Callable[[], Awaitable[bool | None]] | None = None
-    """Tells whether all new objects are encrypted, and so backups; None if the store does not say."""
+    encrypts_backups: Callable[[], Awaitable[bool | None]] | None = None
+    """Tells whether new backups are encrypted; None if the store does not say."""
     jobs: PeriodicJobs = field(default_factory=PeriodicJobs)
     buckets: Callable[[Any, str, bool, Callable[[], Awaitable[None]]], Awaitable[Any]] | None = None
     """Carries out a request about a bucket, given its user, whether that is an administrator, and a check of the lease."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import random
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -85,7 +85,7 @@ def test_buckets_and_servers_outlive_their_site(sites: list[Operator], tmp_path:
     """They come back byte for byte at the other site, and again at the first once it is rebuilt on empty disks."""
     a, b = sites
     a("key encrypt-all on")
-    prepare(a, b, tmp_path)
+    key_file = prepare(a, b, tmp_path)
     disk = make_backups(a, b)
     photos = versions(a, "photos")
     planted = [disk[:100], disk[5 << 20 :][:100], *(body[:100] for body in photos.values())]
@@ -96,8 +96,8 @@ def test_buckets_and_servers_outlive_their_site(sites: list[Operator], tmp_path:
     assert len(photos) == 3
     assert versions(b, "photos") == photos
     vault = versions(b, "vault")
-    check_refusals(b)
-    fail_over(b)
+    check_refusals(b, key_file)
+    fail_over(b, key_file)
     assert disk_of(b).read_bytes() == disk
     disk = write_disk(b, 9)
     s3_of(b).put_object(Bucket="photos", Key="meanwhile", Body=b"written at b")
@@ -105,18 +105,28 @@ def test_buckets_and_servers_outlive_their_site(sites: list[Operator], tmp_path:
 
     rebuild(a, tmp_path / "a.tgz")
     assert a.json("key encrypt-all") == {"encrypt_all": True}
-    go_back(a, b)
+    go_back(a, b, tmp_path)
     assert disk_of(a).read_bytes() == disk
     assert versions(a, "photos") == versions(b, "photos")
     assert versions(a, "photos").items() > photos.items()
     assert versions(b, "vault") == vault
 
 
-def prepare(a: Operator, b: Operator, folder: Path) -> None:
+def saved_key(output: str, file: Path) -> Path:
+    file.write_text(re.search(r"RK1\S+", output)[0])
+    return file
+
+
+def prepare(a: Operator, b: Operator, folder: Path) -> Path:
+    """Returns the file with the recovery key that the replication has printed."""
+    await_hosts(a)
+    assert a.json("backup encrypt --dry-run") == {"encrypted": True, "key_id": None, "recovery_key_id": None}
     add_remote(a, "site-b", b)
     assert a.json("backup replicate") == []
     assert "--create" in a.attempt("backup replicate --to site-b/vault").error
-    (link,) = a.json("backup replicate --to site-b/vault --create --deletions all --limit 500MB/s")
+    assert "key recovery create" in a.attempt("backup replicate --to site-b/vault --create --json").error
+    key_file = saved_key(a("backup replicate --to site-b/vault --create"), folder / "key-of-a")
+    (link,) = a.json("backup replicate --to site-b/vault --deletions all --limit 500MB/s")
     assert (link["bytes_per_s"], link["rules"][0]["deletions"]) == (500_000_000, True)
     s3_of(b).put_bucket_encryption(Bucket="vault", ServerSideEncryptionConfiguration=ENCRYPTED)
     s3 = s3_of(a)
@@ -131,10 +141,10 @@ def prepare(a: Operator, b: Operator, folder: Path) -> None:
     a("project add gone")
     assert a.json("remote list")[0]["projects"] == ["shop"]
     (folder / "disk.raw").write_bytes(random.Random(1).randbytes(3_000_000))
-    await_hosts(a)
     a(f"image create debian {folder}/disk.raw --project shop")
     a("flavor create mini --memory 256M --vcpus 1 --disk 8M")
     a.do("server create web --flavor mini --image debian --project shop")
+    return key_file
 
 
 def make_backups(a: Operator, b: Operator) -> bytes:
@@ -145,12 +155,15 @@ def make_backups(a: Operator, b: Operator) -> bytes:
         a.do(f"backup create web --name {name} --lock {'1d' if name == 'mon' else '0'} --project shop")
     a.do("backup replicate", "bucket replicate photos")
     assert "4 of this cluster's 4 backups" in a("backup compare --verify")
-    assert a.json("backup compare --objects")["counts"] == {"same": 10}
+    assert a.json("backup compare --objects")["counts"] == {"same": len(versions(b, "vault"))}
+    assert "the keys of the encrypted objects and server backups have no backup" in a("status --strict")
     assert "paused" in a("backup replicate --pause")
     s3 = s3_of(b)
     for name in ("thu", "wed"):
-        digest = hashlib.sha256(disks[name][4 << 20 : 6 << 20]).hexdigest()
-        ((key, version_id),) = (pair for pair in versions(b, "vault") if pair[0].endswith(digest))
+        backup = a.json(f"backup show {name} --project shop")
+        assert backup["encrypted"]
+        own = {pair: len(body) for pair, body in versions(b, "vault").items() if f"/{backup['id']}/" in pair[0]}
+        key, version_id = max(own, key=own.get)  # its patch
         s3.delete_object(Bucket="vault", Key=key, VersionId=version_id)
     s3.put_object(Bucket="vault", Key=key, Body=b"junk")
     expected = {"mon": "complete", "tue": "complete", "wed": "damaged", "thu": "incomplete"}
@@ -158,7 +171,10 @@ def make_backups(a: Operator, b: Operator) -> bytes:
     return disks["tue"]
 
 
-def check_refusals(b: Operator) -> None:
+def check_refusals(b: Operator, key_file: Path) -> None:
+    assert set(states(b, "recover --from vault --dry-run", 1).values()) == {"no key"}
+    assert "needs the recovery key" in b.attempt("backup recover --from vault --dry-run --of web").error
+    with_key = f"--recovery-key-file {key_file}"
     for line, reason in (
         ("--from vault", "say who gets"),
         ("--from vault --same-projects", "no project 'shop'"),
@@ -169,17 +185,21 @@ def check_refusals(b: Operator) -> None:
         ("--from typo/vault --dry-run", "no remote 'typo'"),
         ("--from s3://vault --dry-run", "names no bucket"),
     ):
-        answer = b.attempt(f"backup recover {line}")
+        answer = b.attempt(f"backup recover {line} {with_key}")
         assert (answer.code, reason in answer.error) == (2, True), answer
-    assert states(b, "recover --from vault --dry-run --backup mon") == {"mon": "complete"}
+    assert states(b, f"recover --from vault --dry-run --backup mon {with_key}") == {"mon": "complete"}
     assert b.json("backup list") == []
 
 
-def fail_over(b: Operator) -> None:
+def fail_over(b: Operator, key_file: Path) -> None:
+    """Only the first recovery needs the key."""
     b("project add shop")
     await_hosts(b)
     skipped = {"thu": "incomplete", "wed": "failed"}
-    assert states(b, "recover --from vault --same-projects --of web --newest", 1) == {**skipped, "tue": "recovered"}
+    assert states(b, f"recover --from vault --same-projects --of web --newest --recovery-key-file {key_file}", 1) == {
+        **skipped,
+        "tue": "recovered",
+    }
     assert states(b, "recover --from vault --same-projects", 1) == {
         **skipped,
         "tue": "already here",
@@ -201,18 +221,35 @@ def rebuild(a: Operator, file: Path) -> None:
     s3_of(a).put_object(Bucket="photos", Key="rebuilt", Body=b"written at a")
 
 
-def go_back(a: Operator, b: Operator) -> None:
+def go_back(a: Operator, b: Operator, folder: Path) -> None:
     add_remote(b, "site-a", a)
-    b("backup replicate --to site-a/from-b --create")
+    key_file = saved_key(b("backup replicate --to site-a/from-b --create"), folder / "key-of-b")
     b("bucket replicate photos --to site-a/photos")
     b.do("backup create web --name last --project shop")
     await_hosts(a)
     assert states(a, "recover --from site-b/vault --into-project shop --backup mon") == {"mon": "recovered"}
     a.do("bucket replicate photos")
     b.do("backup replicate", "bucket replicate photos")
-    assert states(a, "recover --from from-b --same-projects --backup last") == {"last": "recovered"}
+    assert states(a, f"recover --from from-b --same-projects --backup last --recovery-key-file {key_file}") == {
+        "last": "recovered"
+    }
     a.do("backup restore last --new-server web --project shop")
+    check_new_keys(b)
     assert "the copies there stay" in a("backup replicate --stop")
+
+
+def check_new_keys(b: Operator) -> None:
+    """`compare` fails until the target has the keys for a new recovery key."""
+    before = b.json("backup encrypt --dry-run")
+    b("backup replicate --pause")
+    assert "backup encrypt --new-key" in b("key recovery create --replace")
+    after = b.json("backup encrypt --new-key")
+    assert after["key_id"] != before["key_id"]
+    assert after["recovery_key_id"] != before["recovery_key_id"]
+    assert set(states(b, "compare", 1).values()) == {"no key"}
+    b.do("backup replicate --resume")
+    assert set(states(b, "compare").values()) == {"complete"}
+    assert "lacks a key" not in b("status --strict")
 
 
 @full_size_only

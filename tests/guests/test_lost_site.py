@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from pathlib import Path
 
@@ -28,7 +29,8 @@ def test_a_file_in_a_guest_outlives_its_site(tmp_path: Path) -> None:
     with GuestCluster(tmp_path / "a") as first, GuestCluster(tmp_path / "b") as second:
         a, b = Operator(first), Operator(second)
         add_remote(a, "site-b", b)
-        a("backup replicate --to site-b/vault --create")
+        paper = tmp_path / "recovery-key"
+        paper.write_text(re.search(r"RK1\S+", a("backup replicate --to site-b/vault --create"))[0])
         first.add_demo_image()
         a.do(f"server create web --flavor demo --image demo --ssh-key {key}.pub")
         ssh(a, "echo written at the first site >/root/note; sync")
@@ -36,7 +38,7 @@ def test_a_file_in_a_guest_outlives_its_site(tmp_path: Path) -> None:
         a("backup compare")
         b("project add drill")
         b("network create island --project drill --overlay --subnet 10.99.0.0/24")
-        b("backup recover --from vault --into-project drill --of web --newest")
+        b(f"backup recover --from vault --into-project drill --of web --newest --recovery-key-file {paper}")
         b.do("backup restore monday --new-server web --project drill --network island")
         b.do("server delete web --project drill", "backup delete monday --project drill")
         destroy(a)

@@ -109,11 +109,11 @@ def prepare(site: CloudSite, terminal: Terminal) -> None:
         for line in lines_of("docs/operation/site-loss.md", "Prepare")
         if re.search("b-vault|backup schedule", line)
     )
-    for line in setup:
-        terminal(one, line + " --test-every never" * ("backup schedule" in line))
+    said = "".join(terminal(one, line + " --test-every never" * ("backup schedule" in line)) for line in setup)
     until(lambda: [each["state"] for each in one.json("backup list") or ()] == ["available"], "a backup", poll_s=3)
     one("backup replicate --wait")
-    terminal.environment[KEY_VARIABLE] = re.findall(r"^    (\S+)$", terminal(site.nodes[1], schedule), re.MULTILINE)[0]
+    terminal(site.nodes[1], schedule)
+    terminal.environment[KEY_VARIABLE] = re.findall(r"^    (RK1\S+)$", said, re.MULTILINE)[0]
 
 
 def destroy(site: CloudSite) -> None:

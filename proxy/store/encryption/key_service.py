@@ -219,7 +219,7 @@ class KeyService:
             stored = await self.stored(certain=True)
             if S3_KEY in stored.keyring.keys:
                 return stored
-            secret = self._new_secret(S3_KEY)
+            secret = self.new_secret(S3_KEY)
             key = Key(S3_KEY, secret.id)
             return await self._add([secret], lambda ring: ring if S3_KEY in ring.keys else ring.with_keys(key))
 
@@ -228,7 +228,7 @@ class KeyService:
     async def create(self, name: str, account: str = "") -> None:
         """Add a key, for one account or for all. Raises EncryptionRefused, Unavailable."""
         check_name(name)
-        secret = self._new_secret(name)
+        secret = self.new_secret(name)
 
         def change(keyring: Keyring) -> Keyring:
             if name in keyring.keys:
@@ -245,7 +245,7 @@ class KeyService:
 
     async def rotate(self, name: str) -> None:
         """Give a key a new version. Raises EncryptionRefused, Unavailable."""
-        secrets = [self._new_secret(name)]
+        secrets = [self.new_secret(name)]
         await self._add(secrets, lambda keyring: keyring.rotated(secrets))
 
     async def rotate_master(self) -> str:
@@ -255,7 +255,7 @@ class KeyService:
         """
         master_key = self._master_keys()[-1]
         stored = await self._with_lost_secrets(await self._with_s3_key())
-        secrets = [self._new_secret(name) for name in stored.keyring.keys]
+        secrets = [self.new_secret(name) for name in stored.keyring.keys]
         stored = await self._add(secrets, lambda keyring: keyring.rotated(secrets), master_key)
         return master_id(stored.master_key)
 
@@ -312,6 +312,38 @@ class KeyService:
         await self._add(list(saved.secrets.values()), lambda ring: replace(ring, keys={**saved.keys, **ring.keys}))
         return len(missing)
 
+    # ----------------------------------------------------------------------------------- secrets that no key points to
+
+    def new_secret(self, name: str) -> Secret:
+        """Make a random secret, which is not stored yet. Raises KeysUnavailable."""
+        secret = Secret(self._random_bytes(8), name, self._now_us(), self._random_bytes(32))
+        return self._read_masters().marked(secret)
+
+    async def add_secrets(self, secrets: Sequence[Secret]) -> None:
+        """Store secrets and their copies. Raises Unavailable, and EncryptionRefused if another secret has such an id."""
+
+        def add(keyring: Keyring) -> Keyring:
+            for secret in secrets:
+                if keyring.secrets.get(secret.id, secret).value != secret.value:
+                    raise EncryptionRefused(f"the keyring has another key with the id {secret.id.hex()}")
+            return keyring.with_secrets([secret for secret in secrets if secret.id not in keyring.secrets])
+
+        staged = await self._change(add)
+        await self._copies.keep_all(staged.keyring.secrets.values(), staged.master_key)
+
+    async def keep_copy(self, secret: Secret, master_key: bytes) -> None:
+        """Make sure that a majority has a secret's copy, before it is used. Raises Unavailable."""
+        await self._copies.keep(secret, master_key)
+
+    async def find_secret(self, secret_id: bytes) -> Secret | None:
+        """Return a secret from any replica of the keyring or of its copy. Raises Unavailable unless None is certain."""
+        found = await self._any_secret(secret_id)
+        return found or (await self.stored(certain=True)).keyring.secrets.get(secret_id)
+
+    async def restore_lost_secrets(self) -> None:
+        """Put the secrets back into the keyring that only their copies have. Raises Unavailable."""
+        await self._with_lost_secrets(await self.stored(certain=True))
+
     # ------------------------------------------------------------------------------------------------------ the record
 
     async def stored(self, *, certain: bool = False) -> StoredKeyring:
@@ -333,10 +365,6 @@ class KeyService:
     def _unseal(self, sealed: bytes | None) -> tuple[Keyring, bytes]:
         return (Keyring(), b"") if sealed is None else unseal(sealed, self._master_keys())
 
-    def _new_secret(self, name: str) -> Secret:
-        secret = Secret(self._random_bytes(8), name, self._now_us(), self._random_bytes(32))
-        return self._read_masters().marked(secret)
-
     async def _renewed(self, names: Sequence[str]) -> StoredKeyring:
         """Give those of the named keys a new secret whose current one is exposed, and return the keyring.
 
@@ -348,7 +376,7 @@ class KeyService:
             exposed = set(masters.exposed_keys(stored.keyring)).intersection(names)
             if not exposed:
                 return stored
-            made = [self._new_secret(name) for name in sorted(exposed)]
+            made = [self.new_secret(name) for name in sorted(exposed)]
 
             def stage(keyring: Keyring) -> Keyring:
                 waiting = masters.unexposed_secrets(keyring)

@@ -148,7 +148,16 @@ def site_secrets(keyring: Keyring) -> list[Secret]:
 def current_site_key(keyring: Keyring) -> SiteKey | None:
     """The site key in force; None if the cluster has no recovery key with a public half."""
     secrets = site_secrets(keyring)
-    if not secrets or len(secrets[-1].value) != _STORED.size:
+    return _site_key(secrets[-1]) if secrets else None
+
+
+def site_keys(keyring: Keyring) -> list[SiteKey]:
+    """Return all site keys, also those of recovery keys that were replaced."""
+    return list(filter(None, map(_site_key, site_secrets(keyring))))
+
+
+def _site_key(secret: Secret) -> SiteKey | None:
+    if len(secret.value) != _STORED.size:
         return None
-    salt, recovery_id, value, public_key = _STORED.unpack(secrets[-1].value)
+    salt, recovery_id, value, public_key = _STORED.unpack(secret.value)
     return SiteKey(salt, recovery_id.hex(), value, public_key)

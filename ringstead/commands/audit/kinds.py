@@ -48,7 +48,7 @@ CHANGING: Final = frozenset({
     "database user grant", "database user password", "database user rename", "database user revoke",
     "machine abort", "machine approve", "machine deploy", "machine inspect", "machine join", "machine undeploy",
     "machine check", "machine image", "machine netboot off", "machine netboot on",
-    "backup control resume", "backup control run",
+    "backup control resume", "backup control run", "backup encrypt",
     "key cluster expire", "key cluster finish", "key cluster rotate", "node admit", "node revoke",
     # These hand out keys or access.
     "backup cluster", "database export", "key backup", "node token", "server console",

@@ -82,10 +82,12 @@ def show_command(
     options: Sequence[Decorator] = (project_option,),
     footer: Callable[[R], None] | None = None,
     whole_answer: bool = False,
+    flags: Callable[[Session, R], Mapping[str, bool | None]] | None = None,
 ) -> Callable[[Callable[[R], Pairs]], click.Command]:
     """Add the command `show NAME` to a group. The decorated function returns a resource's lines; its docstring is the help.
 
     `pick` returns the resource from the controller's answer. `--json` prints that, or with `whole_answer` the answer.
+    `flags` returns further fields that need another request; None is unknown.
     """
 
     def add(lines: Callable[[R], Pairs]) -> click.Command:
@@ -95,10 +97,12 @@ def show_command(
             asked = request(**given(**which))
             answer = session.send(asked)
             resource = pick(answer)
+            more = flags(session, resource) if flags else {}
             if session.as_json:
-                click.echo(json.dumps(answer if whole_answer else resource))
+                click.echo(json.dumps(answer if whole_answer else {**resource, **more}))
                 return
-            show_pairs(lines(resource))
+            known = [(name, "yes" if flag else "no") for name, flag in more.items() if flag is not None]
+            show_pairs([*lines(resource), *known])
             if footer:
                 footer(resource)
             _note_database_parts(session, asked, [resource])

@@ -218,7 +218,7 @@ def add_master(data: Path, config: Path | None) -> None:
 @data_option
 @config_option
 def rotate_master(again: bool, data: Path, config: Path | None) -> None:
-    """Switch to the newest master key, and rotate all keys. Every node and host needs the master key file first."""
+    """Switch to the newest master key, and rotate the objects' keys. Every node and host needs the master key file first."""
     file = _master_key_file(data, config)
 
     async def work(store: ObjectStore) -> str:

@@ -70,6 +70,11 @@ RECOVERY_KEY: Final = OldSecretKind(
     "The recovery key, whose backups can be forged with an old keyring",
     "`ringstead key recovery create --replace`; keep the old paper for earlier backups",
 )
+BACKUP_KEY: Final = OldSecretKind(
+    "backup-key",
+    "The key of servers' backups",
+    "replace the recovery key if it is listed, and then `ringstead backup encrypt --new-key`",
+)
 REMOTES: Final = OldSecretKind(
     "remotes", "Keys of remotes", "make new keys there, then `ringstead remote add NAME URL --replace`"
 )
@@ -123,6 +128,7 @@ EXPIRABLE: Final = (
 KINDS: Final = (
     *EXPIRABLE,
     RECOVERY_KEY,
+    BACKUP_KEY,
     REMOTES,
     SOURCES,
     EVENT_TARGETS,

@@ -26,8 +26,11 @@ from proxy.identity.users import UnknownUser, UserRecord, with_description, with
 from proxy.migration.sources import unseal
 from proxy.reports.notifier import Notifier
 from proxy.sites.registry import SEALING_PURPOSE, Registry
+from proxy.store.backup_encryption import BackupEncryption
 from proxy.store.bucket_settings.settings import SOURCE, TEMP_URL_KEYS
-from proxy.store.encryption.recovery_key import current_site_key, site_secrets
+from proxy.store.encryption.backup_keys import KeyCopy, current_backup_secret
+from proxy.store.encryption.keyring import Keyring
+from proxy.store.encryption.recovery_key import current_site_key, site_keys, site_secrets
 from proxy.store.encryption.sealing import Sealer, SecretUnreadable
 from proxy.store.listings.catalogs import is_live, items_of
 from proxy.store.model import (
@@ -80,6 +83,7 @@ class OldStoredSecrets:
         await for_each(await self._places(), partial(self._find_in_place, found), _READS_AT_ONCE)
         await self._find_logins(found)
         await self._find_recovery_key(found)
+        await self._find_backup_key(found)
         if not found[kinds.CREDENTIALS] and await self.credentials.needs_renewal():
             found[kinds.CREDENTIALS].append(str(self.credentials.path))
         return {kind: sorted(names) for kind, names in found.items() if names}
@@ -236,6 +240,21 @@ class OldStoredSecrets:
         site_key = current_site_key(keyring)
         if site_key is not None and self._is_old_time(site_secrets(keyring)[-1].created_us // 1_000_000):
             found[kinds.RECOVERY_KEY].append(site_key.recovery_id)
+
+    async def _find_backup_key(self, found: dict[OldSecretKind, list[str]]) -> None:
+        """List the key of new backups if it is old, or was sealed for a site key that is."""
+        keyring = (await self._store.keys.stored(certain=True)).keyring
+        secret = current_backup_secret(keyring)
+        if secret is None:
+            return
+        is_old = self._is_old_time(secret.created_us // 1_000_000)
+        of_old_sites = {one.id: one for one in site_secrets(keyring) if self._is_old_time(one.created_us // 1_000_000)}
+        for site_key in site_keys(Keyring(secrets=of_old_sites)):
+            copy = KeyCopy(secret.id.hex(), site_key.salt)
+            if await BackupEncryption(self._store).stored_copy(copy, copy.seal(secret.value, site_key)):
+                is_old = True
+        if is_old:
+            found[kinds.BACKUP_KEY].append(secret.id.hex())
 
     # ------------------------------------------------------------------------------------------------- other servers
 

@@ -152,7 +152,8 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     cloud_waits = found.has_outage or any(
         finding.kind in ("tasks-held", "work-held", "controller-job") for finding in found.problems
     )
-    lacks_backup = found.control_backups and found.control_backups.findings
+    lacks_keys = any(finding.kind == "backup-keys" and finding.level for finding in found.problems)
+    lacks_backup = lacks_keys or (found.control_backups and found.control_backups.findings)
     needs_operator = lacks_backup or found.silent or wrong_clocks(found.clocks) or cloud_waits
     is_fetching = found.ring_disks and found.ring_disks.disks.get("fetching")
     code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator or is_fetching else 0)
@@ -222,9 +223,10 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
 
 
 async def _key_findings(store: ObjectStore, settings: ProxyConfig, health: Health) -> list[Finding]:
-    """Return the warning about keys without a backup. A copy has none, nor has a store that is shown as down."""
+    """Return the findings about keys that could be lost. A copy has none, nor has a store that is shown as down."""
     from proxy.monitoring.health.verdict import Level
     from ringstead.control_data.key_backups import key_backup_findings
+    from ringstead.health.backup_keys import backup_key_findings
 
     backups = health.store.backups
     is_down = backups is None and health.store.verdict.level is Level.FAILING
@@ -232,7 +234,8 @@ async def _key_findings(store: ObjectStore, settings: ProxyConfig, health: Healt
         return []
     of_disks = health.ring.master_ids if health.ring else ()
     is_scheduled = backups is not None and backups.schedule is not None and "paused" not in backups.problems
-    return await key_backup_findings(store, settings, of_disks, is_scheduled=is_scheduled)
+    of_master_keys = await key_backup_findings(store, settings, of_disks, is_scheduled=is_scheduled)
+    return [*await backup_key_findings(store), *of_master_keys]
 
 
 def _controller_figures(ask_process: _Ask) -> dict[str, Any]:

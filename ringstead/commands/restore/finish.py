@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ringstead.commands.backup_source import BackupSource, open_backup_with_key, recovery_key_in, source_options
+from ringstead.commands.cloud.volume.backup_survey import allow_unsigned_option, consent_for, survey_for_recovery
 from ringstead.commands.control_backup import EXIT_UNFINISHED, backup_title
 from ringstead.commands.options import config_option, data_option
-from ringstead.commands.output import safe_text
+from ringstead.commands.output import count_text, safe_text
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ HOSTS_S_MAX: Final = 180.0
     metavar="SECONDS",
     help="How long to wait for the nodes, and for each later stage.",
 )
+@allow_unsigned_option
 @click.option("--dry-run", is_flag=True, help="Change nothing. Show the next step, or what is lost.")
 @click.option("--yes", is_flag=True, help="Do not ask. This accepts the loss of the blank disks.")
 @data_option
@@ -54,6 +56,7 @@ def finish_restore(
     source: BackupSource,
     later_recovery_key_file: str | None,
     timeout_s: int,
+    allow_unsigned: bool,
     dry_run: bool,
     yes: bool,
     data: Path,
@@ -77,7 +80,7 @@ def finish_restore(
             first = "`ringstead node restore` on each machine" if members_of(backup) else "`ringstead restore`"
             raise UsageError(f"{data} holds no cluster; run {first} first, or name the cluster's folder with --data")
         check_cluster(backup, Target(data, config).settings().cluster_key_file)
-        run = Run(backup, data.absolute(), config, yes, dry_run, timeout_s)
+        run = Run(backup, data.absolute(), config, yes, dry_run, timeout_s, allow_unsigned=allow_unsigned)
         if recovery_key is not None:
             run.recovery_keys.append(recovery_key)
         if later_recovery_key_file is not None:
@@ -171,9 +174,8 @@ def _await_hosts(run: Run, controller: Controller) -> bool:
 
 async def _replicas(run: Run, sites: Sites, *, is_needed: bool) -> list[Candidate]:
     """Find the complete backups in the buckets that this cluster replicates them to."""
-    from ringstead.commands.cloud.volume.backup_replicate import surveyed
+    from proxy.store.backup_container import backup_links
     from ringstead.commands.restore.servers import Candidate
-    from ringstead.control_data.site_records import backup_links
     from ringstead.services.controller.replica_buckets import open_bucket
     from scheduler.drivers.hypervisor import HypervisorError
     from scheduler.errors import SchedulerError
@@ -188,10 +190,22 @@ async def _replicas(run: Run, sites: Sites, *, is_needed: bool) -> list[Candidat
             continue
         try:
             async with open_bucket(sites, place) as bucket:
-                found = await surveyed(bucket, place)
+                survey = await survey_for_recovery(
+                    sites.store, bucket, place, run.recovery_keys, allow_unsigned=run.allow_unsigned
+                )
         except (HypervisorError, SchedulerError) as error:
             click.echo(safe_text(f"Warning: the backups in {place} can't be listed: {error}"), err=True)
             run.unlisted.append(place)
             continue
-        candidates += [Candidate(each.record, place) for each in found if each.record and not each.problem]
+        if unread := [each for each in survey.found if each.unread]:
+            run.unread[place] = unread
+            skipped = count_text(len(unread), "backup")
+            click.echo(safe_text(f"Warning: {skipped} in {place} can't be used: {unread[-1].problem}"), err=True)
+        if not run.dry_run:
+            await survey.keep_keys(survey.found)
+        candidates += [
+            Candidate(each.record, place, consent_for(each, survey.allow_unsigned))
+            for each in survey.found
+            if each.record and not each.problem
+        ]
     return candidates

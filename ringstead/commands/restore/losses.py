@@ -9,12 +9,14 @@ from dataclasses import dataclass, field, replace
 import click
 
 from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.volume.backup_survey import UNSIGNED_ADVICE
 from ringstead.commands.output import count_text, print_table, safe_text
 from ringstead.commands.restore import servers
 from ringstead.commands.restore.run import Run
 from ringstead.commands.restore.servers import Backups, Candidate, RestoreSteps
 from ringstead.control_data.bucket_records import LostBucket
 from scheduler.backups.losses import Loss, Losses
+from scheduler.backups.replica import NO_KEY, UNSIGNED, Found
 from scheduler.requests.backups import CheckForLosses, ListBackups
 from scheduler.requests.databases import ListDatabases
 from scheduler.requests.tasks import ListTasks
@@ -63,7 +65,8 @@ def restore_all(
         cloud = replace(_survey(controller, replicas, buckets), failures=cloud.failures)
         if cloud.restorable():  # a host or a storage has begun to answer meanwhile
             run.left.append("More can be restored from backups now: run this command again")
-    return list(_left_for_operator(controller, cloud, run.unlisted))
+    lacks_backup = any(each.disk_ids and not cloud.backups.cover(each) for each in cloud.losses.found)
+    return list(_left_for_operator(controller, cloud, run.unlisted, run.unread if lacks_backup else {}))
 
 
 def _survey(controller: Controller | None, replicas: Collection[Candidate], buckets: Sequence[LostBucket]) -> LostCloud:
@@ -151,8 +154,15 @@ def _offer(run: Run, controller: Controller, cloud: LostCloud) -> bool:
     return True
 
 
-def _left_for_operator(controller: Controller | None, cloud: LostCloud, unlisted: Sequence[str] = ()) -> Iterator[str]:
-    """Say what the operator has to do, each with its commands. `unlisted` are the buckets that may have more backups."""
+def _left_for_operator(
+    controller: Controller | None,
+    cloud: LostCloud,
+    unlisted: Sequence[str] = (),
+    unread: Mapping[str, Sequence[Found]] | None = None,
+) -> Iterator[str]:
+    """Say what the operator has to do, each with its commands. See `Run` for the buckets that may have more backups."""
+    for place, backups in (unread or {}).items():
+        yield from _unread_advice(place, backups)
     for place in unlisted:
         yield f"{place} may have more backups: check it with `ringstead remote list`, and run this command again"
     for doubt in cloud.losses.doubts:
@@ -160,7 +170,7 @@ def _left_for_operator(controller: Controller | None, cloud: LostCloud, unlisted
     offered = {each.id for each in cloud.restorable()}
     for loss in cloud.losses.found:
         if loss.id not in offered and loss.server_id not in offered:
-            yield _advice(cloud, loss, may_have_backup=bool(unlisted))
+            yield _advice(cloud, loss, may_have_backup=bool(unlisted or unread))
     for bucket in (each for each in cloud.buckets if each.targets):
         remote, _, there = bucket.targets[0].partition("/")
         refill = f"ringstead bucket replicate {there} --to REMOTE/{bucket.name} --wait"
@@ -176,6 +186,17 @@ def _left_for_operator(controller: Controller | None, cloud: LostCloud, unlisted
     held = [str(task.id) for task in tasks if is_held(task)]
     if held:
         yield f"Tasks that were open at the backup are held ({', '.join(held)}): see `ringstead task list`"
+
+
+def _unread_advice(place: str, backups: Sequence[Found]) -> Iterator[str]:
+    """Say how the backups of a bucket that were not read could be used."""
+    if count := sum(each.unread == UNSIGNED for each in backups):
+        yield f"{place} has {count_text(count, 'unsigned backup')}: {UNSIGNED_ADVICE}"
+    if keyless := [each for each in backups if each.unread == NO_KEY]:
+        yield (
+            f"{place} has {count_text(len(keyless), 'backup')} that no given key opens: see `ringstead backup recover "
+            f"--from {place} --dry-run`, and run this command again with --later-recovery-key-file"
+        )
 
 
 def _advice(cloud: LostCloud, loss: Loss, *, may_have_backup: bool) -> str:

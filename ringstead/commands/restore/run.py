@@ -6,7 +6,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -16,6 +16,9 @@ from ringstead.commands.progress import Progress
 from ringstead.control_data.archive import Backup
 from ringstead.errors import ClusterDown, UsageError
 from ringstead_common.trio_waiting import polls
+
+if TYPE_CHECKING:
+    from scheduler.backups.replica import Found
 
 POLL_S: Final = 1.0
 SEE_STATUS: Final = "see `ringstead status`"
@@ -39,8 +42,11 @@ class Run:
     """What the operator still has to do."""
     unlisted: list[str] = field(default_factory=list)
     """The buckets with replicated backups that do not answer."""
+    unread: dict[str, list[Found]] = field(default_factory=dict)
+    """The replicated backups that are unsigned or lack their key, by bucket."""
     recovery_keys: list[RecoveryKey] = field(default_factory=list)
     """Those that the operator has given."""
+    allow_unsigned: bool = False
 
     def agrees(self, question: str) -> bool:
         """Ask the operator. A dry run agrees to nothing. Raises UsageError where nobody can be asked."""

@@ -35,10 +35,11 @@ RestoreSteps = Generator[int, None, None]
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A complete backup. `place` is the bucket that has it; empty if this cluster does."""
+    """A complete backup. `place` is the bucket that has it; empty if this cluster does. `RecoverBackup` has the rest."""
 
     record: BackupRecord
     place: str = ""
+    allow_unsigned: bool | None = None
 
     def __str__(self) -> str:
         made = f"{datetime.fromtimestamp(self.record.created_s, UTC):%Y-%m-%d %H:%M} UTC"
@@ -85,7 +86,7 @@ def restore_in_place(controller: Controller, loss: Loss, backups: Backups) -> Re
             break
         remote = elsewhere[0]
         try:
-            fetch = controller.send(RecoverBackup(remote.record, remote.place), typed=True)
+            fetch = controller.send(RecoverBackup(remote.record, remote.place, remote.allow_unsigned), typed=True)
             if fetch.task_id:
                 yield fetch.task_id
         except TaskFailed as error:

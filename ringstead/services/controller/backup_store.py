@@ -14,20 +14,22 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
+
+import trio
 
 from proxy.store.backup_container import CONTAINER as CONTAINER
-from proxy.store.backup_container import create_backup_container
-from proxy.store.bucket_settings import object_lock
+from proxy.store.backup_container import create_backup_container, extend_lock, lock_metadata, require_certain
+from proxy.store.backup_encryption import BackupEncryption
+from proxy.store.cache import Cache
 from proxy.store.model import (
     Conditions,
     ListedObject,
     ListQuery,
-    Metadata,
     NoSuchContainer,
     NoSuchObject,
-    ObjectInfo,
     ObjectLocked,
     PutObjectRequest,
     StoreError,
@@ -43,19 +45,21 @@ from scheduler.drivers.hypervisor import Refused, TryAgain
 from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest
 
-
-def _lock_metadata(before: ObjectInfo | None, until_s: float) -> Metadata:
-    """Return the metadata that locks a new version until then, and for as long as the one before it."""
-    present = None if before is None else object_lock.retention_of(before.metadata)
-    until_us = max(int(until_s * 1e6), present.until_us if present else 0)
-    retention = object_lock.Retention(object_lock.COMPLIANCE, until_us)
-    return {object_lock.RETENTION: object_lock.pack_retention(retention)} if until_us else {}
+COPIES_CHECKED_S: Final = 300.0
 
 
 class StoreBackups:
-    def __init__(self, store: ObjectStore) -> None:
+    """The backups of one cluster. `settle_default` runs before a key is chosen, and raises StoreError."""
+
+    def __init__(self, store: ObjectStore, settle_default: Callable[[], Awaitable[None]] | None = None) -> None:
         self._store = store
+        self._settle_default = settle_default
         self._created = False
+        self._encryption = BackupEncryption(store)
+        self._keys = {PLAIN.id: PLAIN}
+        self._stored_copies = Cache[None](store.cluster.monotonic, COPIES_CHECKED_S)
+        self._locked_until_s: dict[str, float] = {}
+        self._locking = trio.Lock()
 
     @asynccontextmanager
     async def _object(self, name: str, *, create: bool = True) -> AsyncIterator[ObjectName]:
@@ -68,25 +72,23 @@ class StoreBackups:
                 raise Refused(
                     f"backups work once all nodes are upgraded; {replica.device.node} is not yet (ringstead upgrade finish)"
                 )
-        try:
+        with _explained():
             if create and not self._created:
                 await create_backup_container(self._store)
                 self._created = True
             yield ObjectName(RESERVED_ACCOUNT, CONTAINER, name.encode())
-        except StoreError as error:
-            raise TryAgain(f"the object store cannot serve backups: {str(error) or type(error).__name__}") from error
 
     async def put(self, name: str, data: bytes, *, locked_until_s: float = 0.0, only_new: bool = False) -> None:
         async with self._object(name) as target:
             before = None
             with suppress(NoSuchObject):
-                before = _certain(await self._store.head_object(*target))
+                before = require_certain(await self._store.head_object(*target))
             request = PutObjectRequest(
-                metadata=_lock_metadata(before, locked_until_s),
+                metadata=lock_metadata(before, locked_until_s),
                 conditions=Conditions(if_none_match=("*",) if only_new else ()),
                 storage=Storage((await self._store.policies.table_or_empty()).default),
             )
-            written = _certain(await self._store.put_object(*target, BytesBody(data), request))
+            written = require_certain(await self._store.put_object(*target, BytesBody(data), request))
             if before is not None and before.version != written.version:
                 with suppress(StoreError):  # it is locked, or goes together with the new one
                     await self._store.delete_object(*target, version=before.version)
@@ -96,20 +98,14 @@ class StoreBackups:
             with suppress(NoSuchObject, NoSuchContainer):
                 info, data = await self._store.read_object(*target)
                 if certain:
-                    _certain(info)
+                    require_certain(info)
                 return bytes(data)
         return None
 
     async def lock(self, name: str, until_s: float) -> None:
-        def extended(info: ObjectInfo, _now_us: int) -> Metadata:
-            present = object_lock.retention_of(info.metadata)
-            until_us = max(int(until_s * 1e6), present.until_us if present else 0)
-            retention = object_lock.Retention(object_lock.COMPLIANCE, until_us)
-            return {**info.metadata, object_lock.RETENTION: object_lock.pack_retention(retention)}
-
         async with self._object(name) as target:
             try:
-                _certain(await self._store.change_held(target, None, extended))
+                await extend_lock(self._store, target, until_s)
             except NoSuchObject:
                 raise Missing(f"object {name} of the backup is missing") from None
 
@@ -118,10 +114,10 @@ class StoreBackups:
         async with self._object(name) as target:
             try:
                 while True:
-                    newest = _certain(await self._store.head_object(*target))
+                    newest = require_certain(await self._store.head_object(*target))
                     if confirm is not None:
                         await confirm()
-                    _certain(await self._store.delete_object(*target, version=newest.version))
+                    require_certain(await self._store.delete_object(*target, version=newest.version))
             except ObjectLocked:
                 return False
             except NoSuchObject:
@@ -148,18 +144,41 @@ class StoreBackups:
                 marker = page.next_marker
 
     async def current_key(self) -> BackupKey:
-        return PLAIN
+        """See `BackupStore.current_key`. It also repairs the keys' copies for the recovery key, every few minutes."""
+        with _explained():
+            if self._settle_default is not None:
+                await self._settle_default()
+            secret = await self._encryption.current()
+            if secret is None:
+                return PLAIN
+            await self._stored_copies.get(secret.id.hex(), lambda _: self._encryption.store_copies())
+        return BackupKey(secret.id.hex(), secret.value)
 
     async def key(self, key_id: str) -> BackupKey:
-        if key_id != PLAIN.id:
-            raise MissingKey(f"this cluster lacks the backup key {key_id}")
-        return PLAIN
+        if key_id not in self._keys:
+            with _explained():
+                secret = await self._encryption.find(key_id)
+            if secret is None:
+                raise MissingKey(
+                    f"this cluster lacks the backup key {key_id}; `ringstead key restore` or `backup recover` adds it"
+                )
+            self._keys[key_id] = BackupKey(key_id, secret.value)
+        return self._keys[key_id]
 
     async def lock_key(self, key_id: str, until_s: float) -> None:
         """See `BackupStore.lock_key`. The public key is not stored."""
+        if key_id == PLAIN.id or until_s <= self._locked_until_s.get(key_id, 0.0):
+            return
+        async with self._locking:  # the backups of a schedule all need the next week at once
+            if until_s > self._locked_until_s.get(key_id, 0.0):
+                with _explained():
+                    self._locked_until_s[key_id] = await self._encryption.lock(key_id, until_s)
 
 
-def _certain(info: ObjectInfo) -> ObjectInfo:
-    if info.consistency.degraded:
-        raise Unavailable("too few of the devices that hold a part of the backup answer")
-    return info
+@contextmanager
+def _explained() -> Iterator[None]:
+    """Turn the store's errors into TryAgain."""
+    try:
+        yield
+    except StoreError as error:
+        raise TryAgain(f"the object store cannot serve backups: {str(error) or type(error).__name__}") from error

@@ -1,4 +1,4 @@
-"""The master keys of the controller's machine, which of them is in force, and whether it protects all objects."""
+"""The master keys of the controller's machine, which of them is in force, and whether it protects backups."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from proxy.store.backup_encryption import BackupEncryption
 from proxy.store.cache import Cache
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
@@ -26,11 +27,18 @@ SETTING_S_MAX: Final = 0.5
 """Nor the answer that shows a server."""
 
 
-async def encrypts_objects(objects: ObjectStore) -> bool | None:
-    """Tell whether all new objects are encrypted; None if the store does not say so in time."""
-    with suppress(StoreError), trio.move_on_after(SETTING_S_MAX):
-        return await objects.keys.cluster_default.is_on()
-    return None
+class EncryptsBackups:
+    """Tells whether new backups are encrypted, with their own key or like all objects; None if the store is too slow."""
+
+    def __init__(self, objects: ObjectStore) -> None:
+        self._objects = objects
+        self._has_own_key = Cache[bool](time.monotonic, FRESH_S)
+
+    async def __call__(self) -> bool | None:
+        with suppress(StoreError), trio.move_on_after(SETTING_S_MAX):
+            has_own_key = await self._has_own_key.get("", lambda _: BackupEncryption(self._objects).is_on())
+            return has_own_key or await self._objects.keys.cluster_default.is_on()
+        return None
 
 
 class MasterKeyInForce:

@@ -9,7 +9,7 @@ Invariant: a remote gets only GET and HEAD requests.
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Final
@@ -21,6 +21,7 @@ from proxy.sites.errors import RemoteError, SiteError
 from proxy.sites.service import Sites
 from proxy.sites.upload import retried
 from proxy.store.backup_container import CONTAINER
+from proxy.store.backup_encryption import BackupEncryption
 from proxy.store.bucket_names import BucketNames
 from proxy.store.data_format import has_format_3
 from proxy.store.listings.version_listing import ListedVersion, list_versions
@@ -29,6 +30,7 @@ from proxy.store.names import RESERVED_ACCOUNT
 from proxy.store.reads.object_reads import OpenObject
 from proxy.store.store import ObjectStore
 from proxy.store.streams import read_all
+from ringstead.services.controller.replica_keys import sealed_copies
 from scheduler.backups.replica import ReplicaBucket
 from scheduler.drivers.hypervisor import Refused, TryAgain
 from scheduler.errors import RequestError
@@ -46,7 +48,7 @@ async def open_bucket(sites: Sites, place: str) -> AsyncIterator[ReplicaBucket]:
     with _explained(place):
         if remote:
             async with aclosing(sites.client((await sites.registry.read()).remote(remote), name)) as client:
-                yield RemoteBucket(client, place)
+                yield RemoteBucket(client, place, partial(BackupEncryption(store).has_sent_to, place))
         elif (account := await BucketNames(store, store.now_us).owner(name.encode())) is None:
             raise RequestError(f"this cluster has no bucket {name}; for one at a remote, write REMOTE/BUCKET")
         else:
@@ -94,6 +96,9 @@ class LocalBucket:
             for opened in sorted(await self._open(name, bytes_max), key=lambda one: one.info.timestamp):
                 yield await read_all(await opened.begin(0, opened.info.size_bytes))
 
+    async def expects_signed(self) -> bool:
+        return bool(await sealed_copies(self))
+
     async def _open(self, name: str, bytes_max: int) -> list[OpenObject]:
         """Open each version of an object that is readable and not larger than `bytes_max`."""
         found = []
@@ -117,11 +122,14 @@ class LocalBucket:
 
 
 class RemoteBucket:
-    """A bucket of a remote. Messages call it `title`."""
+    """A bucket of a remote. Messages call it `title`. `got_encrypted` tells whether it got encrypted backups from here."""
 
-    def __init__(self, client: RemoteClient, title: str) -> None:
+    def __init__(
+        self, client: RemoteClient, title: str, got_encrypted: Callable[[], Awaitable[bool]] | None = None
+    ) -> None:
         self._client = client
         self._title = title
+        self._got_encrypted = got_encrypted
 
     async def names(self, prefix: str) -> set[str]:
         with _explained(self._title):
@@ -146,6 +154,12 @@ class RemoteBucket:
             for version_id in ids:
                 if data := await retried(partial(self._read, name, {"versionId": version_id}, bytes_max)):
                     yield data
+
+    async def expects_signed(self) -> bool:
+        with _explained(self._title):
+            if self._got_encrypted is not None and await self._got_encrypted():
+                return True
+        return bool(await sealed_copies(self))
 
     async def _arrival(self, name: str, version_id: str) -> list[str]:
         """Return a key that sorts a version by when it arrived at the remote.

@@ -48,6 +48,7 @@ from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.services.controller import topology as cloud_topology
 from ringstead.services.controller.alarm_messages import AlarmSender
+from ringstead.services.controller.backup_default import BackupDefault
 from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.services.controller.buckets.service import StoreBuckets
 from ringstead.services.controller.console_proxy import ConsoleProxy
@@ -56,7 +57,7 @@ from ringstead.services.controller.failover import Failover, require_newest
 from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.machines import ClusterMachineServices
-from ringstead.services.controller.master_keys import MasterKeyInForce, encrypts_objects
+from ringstead.services.controller.master_keys import EncryptsBackups, MasterKeyInForce
 from ringstead.services.controller.metric_store import StoreMetrics
 from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.services.controller.present_rights import has_rights, present_rights
@@ -271,10 +272,13 @@ async def _control(
     engine = await trio.to_thread.run_sync(_open_database, config, is_urgent)  # the lease is renewed meanwhile
     database = Database(engine, replicated=failover.replicated if failover and config.failover == "automatic" else None)
     host_list = HostList(config.hosts_file, _service_ports(config))
-    controller, cloud = _assemble(config, keys, objects, buckets, database, host_list)
+    backup_default = BackupDefault(database, objects)
+    backups = StoreBackups(objects, backup_default.settle)
+    controller, cloud = _assemble(config, keys, objects, buckets, backups, database, host_list)
     async with open_parser_pool(), trio.open_nursery() as nursery:
         if failover is not None:
             nursery.start_soon(failover.replicate)
+        await nursery.start(backup_default.run)
         await nursery.start(controller.run)
         if config.hosts_file is not None:
             await controller.add_default_flavors()
@@ -359,6 +363,7 @@ def _assemble(
     keys: ClusterKeys,
     objects: ObjectStore,
     buckets: StoreBuckets,
+    backups: StoreBackups,
     database: Database,
     host_list: HostList,
 ) -> tuple[Controller, CloudService]:
@@ -394,7 +399,7 @@ def _assemble(
         lambda: objects.now_us() / 1e6,
         lambda: str(uuid.uuid4()),
         database_clock,
-        backups=StoreBackups(objects),
+        backups=backups,
         buckets=buckets,
         metrics=StoreMetrics(objects),
         is_time_agreed=lambda: cluster.time.agreed_us() is not None,
@@ -403,7 +408,7 @@ def _assemble(
         has_format_4=partial(has_format_4, cluster),
         has_format_5=partial(has_format_5, cluster),
         master_keys=MasterKeyInForce(config, objects, partial(_proxy_config, config)),
-        encrypts_objects=partial(encrypts_objects, objects),
+        encrypts_backups=EncryptsBackups(objects),
         site=ClusterMachineServices(config, objects, keys),
     )
     settings = controller_settings(config)

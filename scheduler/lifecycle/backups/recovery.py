@@ -8,7 +8,8 @@ controller. If it fails, its record stays as `failed`, and deleting that frees i
 Rejected: copying in the command, and `backup scan` afterwards. Nothing would hold the collector off.
 
 Invariants:
-- A manifest that is here keeps its content. Only its missing or damaged blocks are fetched.
+- A manifest that is here keeps its content. Only its missing or damaged objects are fetched.
+- The task itself decides whether a manifest may be unsigned. The bucket can have changed since the command's survey.
 - A source and all its backups belong to one project, because the backups share blocks.
 - A backup that this cluster had no record of gets no lock and no schedule. So a drill can be cleaned up, and retention
   does not delete what was just fetched.
@@ -16,18 +17,25 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
 from sqlalchemy import Connection
 
-from scheduler.backups import policy
-from scheduler.backups.manifest import Damaged, Manifest
-from scheduler.backups.replica import Replica
+from scheduler.backups import locks, policy
+from scheduler.backups.errors import Damaged, MissingKey
+from scheduler.backups.manifest import Manifest
+from scheduler.backups.replica import Replica, ReplicaBucket, Trust
+from scheduler.backups.repository import Repository
+from scheduler.backups.tree import data_prefix
+from scheduler.backups.tree_copy import TreeCopy
+from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import SchedulerError
+from scheduler.lifecycle.backups import usage
 from scheduler.lifecycle.backups.operations import COMPLETE, queue_of, repository_of, with_free_name
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.records import store
@@ -43,10 +51,16 @@ from scheduler.transactions.operations import Busy, InUse, TransactionContext, c
 KIND: Final = "backup-recover"
 NEIGHBOURS_MAX: Final = 32
 """The backups nearest in time whose blocks are reused without being written again."""
+TREE_NEIGHBOURS_MAX: Final = 4
+"""The same for format 2, where the next backup before or after has all that any other shares."""
 
 
 def begin_recovery(
-    transaction: TransactionContext, wanted: BackupRecord, bucket: str, stored: Manifest | None
+    transaction: TransactionContext,
+    wanted: BackupRecord,
+    bucket: str,
+    stored: Manifest | None,
+    allow_unsigned: bool | None = None,
 ) -> tuple[BackupRecord, TaskRecord | None]:
     """Record a backup from a replica bucket, and submit the task that copies it here.
 
@@ -74,11 +88,13 @@ def begin_recovery(
     elif running := [task for task in queue if Uses.of(task.data).backup == wanted.id]:
         if running[0].kind != KIND:
             raise Busy(f"task {running[0].id} works on backup {known.name}; try again when it has ended")
+        if allow_unsigned is False and RecoverData.of(running[0].data).allow_unsigned is not False:
+            raise Busy(f"task {running[0].id} may take an unsigned backup {known.name}; try again when it has ended")
         return known, running[0]
     else:
         known = replace(known, state=BackupState.DAMAGED if known.state in COMPLETE else BackupState.CREATING)
         store.change(connection, BackupRecord, known.id, state=known.state)
-    data = RecoverData(backup=known.id, bucket=bucket)
+    data = RecoverData(backup=known.id, bucket=bucket, allow_unsigned=allow_unsigned)
     return known, transaction.submit(KIND, queue_of(known.source_id), known.project, **data)
 
 
@@ -100,34 +116,90 @@ def _check_project(connection: Connection, wanted: BackupRecord, stored: Manifes
 
 
 async def fetch_backup(job: Job) -> Outcome:
-    """Store and verify the blocks, then write the manifest."""
+    """Store and verify the data, then write the manifest."""
     backup, open_bucket = await read_backup(job), job.tools.replica_buckets
     if open_bucket is None:
         raise SchedulerError("this controller can't read replicated backups")
     repository = repository_of(job.tools, backup)
     async with open_bucket(job.data(RecoverData).bucket) as bucket:
-        replica = Replica(bucket, backup.source_id)
-        if await repository.has_manifest(backup.id):
+        replica = Replica(bucket, backup.source_id, await _trust(job, repository, bucket))
+        is_repair = await repository.has_manifest(backup.id)
+        if is_repair:
             manifest = await repository.read_manifest(backup.id)
-            digests = reusable = await trio.to_thread.run_sync(manifest.digests)
         else:
-            manifest = await replica.manifest(backup.id)
-            record = replace(backup, state=BackupState.AVAILABLE, contents=manifest.record.contents, fault="")
-            manifest = replace(manifest, record=record)
+            manifest = _as_stored_here(await replica.manifest(backup.id), backup, job.tools.now_s())
+        added_bytes = None
+        if manifest.has_trees:
+            added_bytes = await _take_trees(job, repository, replica, manifest, is_repair=is_repair)
+        else:
             digests = await trio.to_thread.run_sync(manifest.digests)
-            reusable = await _reusable(job, backup, digests)
-        await repository.take_blocks(digests, reusable, replica.block, job.progress)
+            reusable = digests if is_repair else await _reusable(job, backup, digests)
+            await repository.take_blocks(digests, reusable, replica.block, job.progress)
     await job.tools.database.transact(job.fenced)
-    await repository.write_manifest(manifest)  # one that was found may be on a single replica
-    return Outcome()
+    await repository.write_manifest(manifest, only_new=not is_repair)  # one that was found may be on a single replica
+    if added_bytes is None or is_repair:
+        count = partial(usage.set_stored, stored_bytes=await _listed_bytes(repository))
+    else:
+        _, manifest_bytes = await repository.read_sized_manifest(backup.id)
+        count = partial(usage.add_stored, added_bytes=added_bytes + manifest_bytes)
+    return Outcome(changes=[lambda connection: count(connection, backup.source_id, backup.project)])
+
+
+async def _trust(job: Job, repository: Repository, bucket: ReplicaBucket) -> Trust:
+    consent = job.data(RecoverData).allow_unsigned
+    accepts_unsigned = not await bucket.expects_signed() if consent is None else consent
+    return Trust(repository.store.key, lambda backup_id: accepts_unsigned)
+
+
+def _as_stored_here(found: Manifest, backup: BackupRecord, now_s: float) -> Manifest:
+    """Return the bucket's manifest with this cluster's record and locks.
+
+    Its deletion has to sweep: failed attempts can leave objects, and an unsigned tree can name an object at another place.
+    """
+    record = replace(backup, state=BackupState.AVAILABLE, contents=found.record.contents, fault="")
+    if not found.has_trees:
+        return replace(found, record=record)
+    until_s = max(record.locked_until_s, record.blocks_locked_until_s)
+    locked = (locks.Locked(found.number, until_s, locks.STEP_S_MAX),) if record.locked_until_s > now_s else ()
+    base_digest = found.base_digest if found.is_encrypted else b""  # the collector believes it
+    return replace(found, record=record, locks=locked, needs_sweep=True, base_digest=base_digest)
+
+
+async def _take_trees(
+    job: Job, repository: Repository, replica: Replica, manifest: Manifest, *, is_repair: bool
+) -> int | None:
+    """Store a backup's objects of format 2, and lock them as its manifest says. Return `TreeCopy.added_bytes`."""
+    if not (is_repair or job.tools.has_format_5()):
+        raise Refused("this backup can be recovered once all nodes are upgraded; run `ringstead upgrade finish`")
+    neighbours = [] if is_repair else [each async for each in _neighbours(job, manifest.record, TREE_NEIGHBOURS_MAX)]
+    copy = TreeCopy(repository, replica, await replica.key(manifest.key_id), is_repair=is_repair)
+    await copy.run(manifest, neighbours, job.progress)
+    if locks.locked_until_s(manifest.locks, 0) > job.tools.now_s():
+        await repository.lock_trees(manifest, covered=0)
+    return copy.added_bytes
+
+
+async def _listed_bytes(repository: Repository) -> int:
+    """Add up the sizes of all that a source has in the store."""
+    prefixes = (repository.block_prefix, data_prefix(repository.source_id), repository.manifest_prefix)
+    return sum([sum((await repository.store.sizes(prefix)).values()) for prefix in prefixes])
+
+
+async def _neighbours(job: Job, backup: BackupRecord, count_max: int) -> AsyncGenerator[Manifest]:
+    """Yield the manifests of the source's good backups that are nearest in time."""
+    others = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=backup.source_id))
+    for other in sorted(policy.good(others), key=lambda each: abs(each.created_s - backup.created_s))[:count_max]:
+        try:
+            manifest = await repository_of(job.tools, other).read_manifest(other.id)
+        except (Damaged, MissingKey):
+            continue
+        yield manifest
 
 
 async def _reusable(job: Job, backup: BackupRecord, digests: set[bytes]) -> set[bytes]:
-    others = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=backup.source_id))
     found: set[bytes] = set()
-    for other in sorted(policy.good(others), key=lambda each: abs(each.created_s - backup.created_s))[:NEIGHBOURS_MAX]:
-        with suppress(Damaged):
-            manifest = await repository_of(job.tools, other).read_manifest(other.id)
+    async with aclosing(_neighbours(job, backup, NEIGHBOURS_MAX)) as manifests:
+        async for manifest in manifests:
             await trio.to_thread.run_sync(found.update, _shared(manifest, digests))
     return found
 
@@ -140,8 +212,11 @@ async def seal_recovered(job: Job) -> Outcome:
     """Lock it again if this cluster had locked it, and record it as available."""
     manifest, now_s = await read_manifest(job, certain=True), job.tools.now_s()
     record = manifest.record
-    if record.locked_until_s > now_s:
-        await repository_of(job.tools, record).lock(manifest, None)
+    repository = repository_of(job.tools, record)
+    if record.locked_until_s > now_s and manifest.has_trees:
+        await repository.lock_manifest(manifest)  # the rest is locked already
+    elif record.locked_until_s > now_s:
+        await repository.lock(manifest, None)
     values = {"state": BackupState.AVAILABLE, "contents": list(record.contents), "verified_s": now_s, "fault": ""}
     return Outcome(changes=[lambda connection: store.change(connection, BackupRecord, record.id, **values)])
 

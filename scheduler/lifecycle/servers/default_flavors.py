@@ -24,13 +24,18 @@ DEFAULT_FLAVORS: Final = (
 )
 
 
+def is_new_cloud(connection: Connection) -> bool:
+    """Tell whether the cloud has neither a pool nor a flavor."""
+    return not store.count_of(connection, PoolRecord) and not store.count_of(connection, FlavorRecord)
+
+
 def add_to_new_cloud(connection: Connection) -> None:
     """Set up a new cloud: add the default flavors, prefer the ring as storage, encrypt it, and restrict the nodes' ports.
 
     It does nothing if the cloud has a pool or a flavor.
     """
     store.lock_name(connection, "default flavors")
-    if not store.count_of(connection, PoolRecord) and not store.count_of(connection, FlavorRecord):
+    if is_new_cloud(connection):
         for flavor in DEFAULT_FLAVORS:
             store.add(connection, flavor)
         write_default(connection, read_default(connection) or AUTOMATIC)

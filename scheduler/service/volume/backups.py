@@ -6,8 +6,11 @@ A request that names an `id` can be repeated, and is answered with the same back
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
+import trio
 from sqlalchemy import Connection
 
 from scheduler.answers.servers import ServerWork
@@ -15,6 +18,7 @@ from scheduler.answers.storage import BackupWork, Protection, Scan, ScheduleDeta
 from scheduler.backups import policy
 from scheduler.backups.manifest import Damaged, Manifest
 from scheduler.backups.repository import Repository, stored_backups
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
 from scheduler.lifecycle.backups.description import RestoredServer
@@ -41,6 +45,7 @@ from scheduler.requests.backups import (
     ScanBackups,
     SetSchedule,
     ShowBackup,
+    ShowBackupEncryption,
     ShowProtection,
     VerifyBackup,
 )
@@ -51,6 +56,9 @@ from scheduler.service.tasks import await_claim
 from scheduler.service.volume.volumes import created_volume, volume_details
 from scheduler.transactions import references
 from scheduler.transactions.operations import TransactionContext, check_zone
+
+MANIFEST_S_MAX: Final = 2.0
+"""A store that does not answer must not hold up `backup show`."""
 
 
 async def _begin(context: Context, work: Callable[[TransactionContext], tuple[BackupRecord, TaskRecord]]) -> BackupWork:
@@ -112,6 +120,15 @@ async def show_backup(request: ShowBackup, context: Context) -> BackupRecord:
     return backup
 
 
+@handles(ShowBackupEncryption)
+async def show_backup_encryption(request: ShowBackupEncryption, context: Context) -> bool | None:
+    backup = await show_backup(ShowBackup(request.name, request.project), context)
+    repository = operations.repository_of(context.tools, backup)
+    with trio.move_on_after(MANIFEST_S_MAX), suppress(Damaged, HypervisorError):
+        return await repository.is_encrypted(backup.id)
+    return None
+
+
 @handles(VerifyBackup)
 async def verify_backup(request: VerifyBackup, context: Context) -> BackupWork:
     return await _begin(
@@ -163,7 +180,7 @@ async def recover_backup(request: RecoverBackup, context: Context) -> BackupWork
     wanted, repository = request.backup, operations.repository_of(context.tools, request.backup)
     stored = await repository.read_manifest(wanted.id) if await repository.has_manifest(wanted.id) else None
     backup, task = await context.request(
-        lambda transaction: recovery.begin_recovery(transaction, wanted, request.bucket, stored)
+        lambda transaction: recovery.begin_recovery(transaction, wanted, request.bucket, stored, request.allow_unsigned)
     )
     return BackupWork(backup, task.id if task else 0)
 

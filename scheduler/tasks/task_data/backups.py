@@ -51,6 +51,8 @@ class RecoverData(BackupData):
 
     bucket: str
     """`BUCKET` or `REMOTE/BUCKET`."""
+    allow_unsigned: bool | None = None
+    """See `RecoverBackup`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

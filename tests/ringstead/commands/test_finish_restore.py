@@ -16,6 +16,7 @@ from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import LostBucket, lost_buckets
 from ringstead.errors import RingsteadError
 from scheduler.backups.losses import Loss, Losses
+from scheduler.backups.replica import NO_KEY, UNSIGNED, Found
 from scheduler.records.types import TaskData, TaskRecord, TaskState
 from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 
@@ -61,10 +62,18 @@ class Script:
         return ()
 
 
-def finish(script: Any, replicas: list[Candidate], buckets: list[LostBucket], **options: bool) -> list[str]:
+def finish(script: Any, replicas: list[Candidate], buckets: list[LostBucket], **options: Any) -> list[str]:
     """Returns what is left for the operator."""
     run = Run(None, Path(), **options)
     return losses.restore_all(run, script, replicas, buckets) + run.left
+
+
+def test_a_server_whose_backups_were_not_read_is_not_said_to_have_none():
+    unread = [Found("web-id", "old", None, unread=UNSIGNED), Found("web-id", "new", None, unread=NO_KEY)]
+    unsigned, keyless, server = finish(Script(replace(MAIL, stack="")), [], [], yes=True, unread={"b/vault": unread})
+    assert unsigned.startswith("b/vault has 1 unsigned backup: add --allow-unsigned")
+    assert keyless.endswith("--later-recovery-key-file")
+    assert "delete" not in server
 
 
 def test_a_corrupt_backup_gives_way_to_the_one_before(capsys):

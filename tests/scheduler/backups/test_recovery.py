@@ -4,103 +4,35 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import replace
-from functools import partial
 from unittest.mock import patch
 
 import pytest
-import trio
 from sqlalchemy import delete
 
 from proxy.migration.client import DOCUMENT_BYTES_MAX
-from proxy.sites import upload, work
+from proxy.sites import upload
 from proxy.sites.errors import RemoteError
-from proxy.sites.link_run import SiteSettings
-from proxy.sites.service import Sites
-from proxy.sites.transport import HttpTransport
-from proxy.store.backup_container import CONTAINER
-from proxy.store.bucket_settings.site_rules import Link, Rule
-from proxy.store.encryption.sealing import Sealer
-from proxy.store.names import RESERVED_ACCOUNT
-from replicator.pace import Pace
-from ringstead.services.controller.replica_buckets import open_bucket, open_for_recovery
+from ringstead.services.controller.replica_buckets import open_bucket
 from scheduler.backups.manifest import Manifest, encode
-from scheduler.backups.replica import Replica, choose, survey
-from scheduler.backups.repository import Repository
+from scheduler.backups.replica import Replica, Trust, choose
 from scheduler.records.tables import BACKUPS
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.records.volume.backups import BackupRecord, BackupState
 from scheduler.requests import backups, volumes
 from tests.proxy.sites.conftest import minio, peer, plain, plain_or_none, there  # noqa: F401
+from tests.scheduler.backups.vault import ENCRYPTED, FORMATS, LISTS, Vault
 
 pytestmark = pytest.mark.slow
 
 
-class Vault:
-    """A bucket with the backups `first` and `second` of the volume `data`. They share one of their two blocks."""
-
-    def __init__(self, site, bucket):
-        self.site, self.bucket, self.place = site, bucket, f"far/{bucket.name}"
-        self.requests, self.before = [], lambda target: trio.lowlevel.checkpoint()
-        vault = self
-
-        class Watched(HttpTransport):
-            async def send(self, method, target, headers, body):
-                await vault.before(target)
-                vault.requests.append((method, target))
-                return await super().send(method, target, headers, body)
-
-        self.sites = Sites(site.objects._store, Sealer(bytes(32), b"test"), Watched)
-        object.__setattr__(site.tools, "replica_buckets", partial(open_for_recovery, self.sites))
-
-    async def fill(self):
-        site = self.site
-        await site.volume("data")
-        site.write("data", 0)
-        self.first = await site.backup("first", volume="data")
-        self.content = site.write("data", 0)
-        self.second = await site.backup("second", volume="data")
-        self.repository = Repository(site.objects, self.first.source_id)
-        self.manifest = await self.repository.read_manifest(self.second.id)
-        self.own_block = f"blocks/{self.second.source_id}/{self.manifest.blocks[0][0].hex()}"
-        await self.sites.add_remote("far", self.bucket.server)
-        await self.link()
-        daemon = work.SiteWork(self.sites, SiteSettings(interval_s=0.01), Pace)
-        with patch.object(work, "CACHE_S", 0):
-            assert [await daemon.work(name, Pace(1e9).take) for name in await daemon.waiting()] == [""]
-        self.requests.clear()
-        return self
-
-    async def link(self, **rule):
-        link = Link("far", self.bucket.name, (Rule(**rule),))
-        await self.sites.put_link(RESERVED_ACCOUNT, CONTAINER, link, admin=True, create=True)
-
-    async def lose(self, *names):
-        for name in names:
-            await self.site.do(backups.DeleteBackup(name, "demo"))
-
-    async def survey(self, **options):
-        async with open_bucket(self.sites, self.place) as bucket:
-            return await survey(bucket, lambda done: None, **options)
-
-    async def states(self, **options):
-        return [each.state for each in await self.survey(**options)]
-
-    def recover(self, backup, **changes):
-        return backups.RecoverBackup(replace(backup, **changes), self.place)
-
-    @property
-    def fetched_count(self):
-        return sum("/blocks/" in target for _, target in self.requests)
+@pytest.fixture(params=FORMATS)
+async def vault(site, peer, request):  # noqa: F811
+    return await Vault(site, peer).fill(request.param)
 
 
-@pytest.fixture
-async def vault(site, peer):  # noqa: F811
-    return await Vault(site, peer).fill()
-
-
-@pytest.fixture
-async def any_vault(site, there):  # noqa: F811
-    return await Vault(site, there).fill()
+@pytest.fixture(params=(LISTS, ENCRYPTED))
+async def any_vault(site, there, request):  # noqa: F811
+    return await Vault(site, there).fill(request.param)
 
 
 async def test_backups_come_back_into_the_chosen_project(site, any_vault):
@@ -146,9 +78,10 @@ async def test_only_checked_blocks_make_a_backup(site, any_vault):
     await site.do(backups.VerifyBackup("second", "demo"))
 
 
-async def test_manifests_are_read_whole_and_checked(any_vault):
+async def test_manifests_are_read_whole_and_checked(site, there):  # noqa: F811
     """One is larger than a remote's answer may be; junk and a manifest under another name are reported as damaged."""
-    vault, source_id = any_vault, any_vault.first.source_id
+    vault = await Vault(site, there).fill(LISTS)
+    source_id = vault.first.source_id
     large = Manifest(replace(vault.second, id="large"), (dict.fromkeys(range(230_000), bytes(32)),), {})
     data = encode(large)
     assert len(data) > DOCUMENT_BYTES_MAX
@@ -171,7 +104,7 @@ async def test_garbage_collection_waits_for_a_recovery(site, vault):
     deletions = []
 
     async def fail_once(target):
-        if "/blocks/" in target and not deletions:
+        if vault.own_block in target and not deletions:
             deletions.append(await site.ask(backups.DeleteBackup("first", "demo")))
             assert "being read or written" in await site.refused(backups.DeleteBackup("second", "demo"))
             assert (await site.ask(vault.recover(vault.second))).task_id < deletions[0].task_id
@@ -187,8 +120,7 @@ async def test_garbage_collection_waits_for_a_recovery(site, vault):
 
 async def test_a_backup_that_is_here_is_repaired_and_not_replaced(site, vault):
     """Its manifest stays although the bucket has another, and only the lost block is fetched."""
-    other = replace(vault.manifest, blocks=({},))
-    await vault.bucket.put(f"manifests/{vault.second.source_id}/{vault.second.id}", encode(other))
+    await vault.bucket.put(f"manifests/{vault.second.source_id}/{vault.second.id}", vault.forged_manifest())
     await site.objects.delete(vault.own_block)
     assert "is missing" in (await site.attempt(backups.VerifyBackup("second", "demo"))).error
     await site.do(vault.recover(vault.second))
@@ -214,10 +146,13 @@ async def test_a_record_without_data_gets_it_back_with_its_lock(site, vault):
 async def test_a_forged_manifest_does_not_replace_the_first(vault):
     """Neither a later version counts, nor a replica that is dated before it."""
     name, peer_site = f"manifests/{vault.second.source_id}/{vault.second.id}", vault.bucket
-    forged = encode(replace(vault.manifest, blocks=({},)))
+    forged = vault.forged_manifest()
     early = f"{1 << 60:016x}.{1:016x}"
     for headers in ({}, {"x-amz-ringstead-replica": f"version {early} {early}"}):
         assert (await peer_site.world.main("PUT", f"/{peer_site.name}/{name}", forged, headers)).status == 200
     for sites, place in ((vault.sites, vault.place), (peer_site.sites, peer_site.name)):
         async with open_bucket(sites, place) as bucket:
-            assert await Replica(bucket, vault.second.source_id).manifest(vault.second.id) == vault.manifest
+            assert (
+                await Replica(bucket, vault.second.source_id, Trust(vault.site.objects.key)).manifest(vault.second.id)
+                == vault.manifest
+            )

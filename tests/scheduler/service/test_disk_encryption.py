@@ -139,10 +139,10 @@ async def test_a_server_names_what_is_not_encrypted(tmp_path: Path) -> None:
         assert has_line(shown, "not encrypted", "on its host, until it is stopped and started: TPM state")
         assert "data: being encrypted (waiting); near: no" in shown
         for is_on in (False, True):
-            vars(cloud.controller.tools)["encrypts_objects"] = partial(answer, is_on)
+            vars(cloud.controller.tools)["encrypts_backups"] = partial(answer, is_on)
             for line in ("server show web", "volume show data"):
                 assert (
-                    has_line(await site.run(line), "not encrypted", "backups, unless their bucket encrypts")
+                    has_line(await site.run(line), "not encrypted", "backups, until `ringstead backup encrypt`")
                     is not is_on
                 )
 

@@ -14,16 +14,23 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from ringstead.commands.backup_source import given_recovery_key, key_file_option
 from ringstead.commands.cloud.client import CONTROLLER, Controller
 from ringstead.commands.cloud.options import cloud_command
 from ringstead.commands.cloud.volume.backup_replicate import (
     BackupRow,
     fields_of,
     print_backups,
-    surveyed,
     with_replicas,
 )
+from ringstead.commands.cloud.volume.backup_survey import (
+    UNSIGNED_ADVICE,
+    allow_unsigned_option,
+    consent_for,
+    survey_for_recovery,
+)
 from ringstead.commands.cluster.bucket_replicate import printable
+from ringstead.commands.output import count_text
 from ringstead.commands.progress import Progress
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead_common.messages import short
@@ -50,6 +57,8 @@ POLL_S: Final = 0.5
 @click.option("--backup", "names", multiple=True, metavar="NAME", help="Only this backup; can be repeated.")
 @click.option("--newest", is_flag=True, help="Only the newest good backup of each server or volume.")
 @click.option("--dry-run", is_flag=True, help="Only list them, and whether they are complete.")
+@key_file_option
+@allow_unsigned_option
 @cloud_command
 def recover(
     place: str,
@@ -60,13 +69,16 @@ def recover(
     names: tuple[str, ...],
     newest: bool,
     dry_run: bool,
+    recovery_key_file: str | None,
+    allow_unsigned: bool,
     data: Path,
     config: Path | None,
     as_json: bool,
 ) -> int:
     """Copy replicated backups into this cluster.
 
-    Every block is checked, and the bucket is only read. Repeat the command to resume after an interruption. Exits with 1 if
+    Every object is checked, and the bucket is only read. Another cluster's encrypted backups need its recovery key.
+    Repeat the command to resume after an interruption. Exits with 1 if
     a backup was skipped.
     """
     from ringstead.services.controller.replica_buckets import open_bucket, open_for_recovery
@@ -79,19 +91,27 @@ def recover(
         raise UsageError("say who gets the backups: either --into-project NAME or --same-projects")
     place = place.strip().rstrip("/")
 
-    async def fetch(sites: Sites) -> list[Found]:
+    given_key = given_recovery_key(recovery_key_file)
+
+    async def fetch(sites: Sites) -> tuple[list[Found], bool | None]:
         opener = open_bucket if dry_run else open_for_recovery
         async with opener(sites, place) as bucket:
             await _check_projects(sites, {into_project} if into_project else set())
-            chosen = _chosen(await surveyed(bucket, place), place, sources, names, of_project or "")
+            survey = await survey_for_recovery(
+                sites.store, bucket, place, [given_key] if given_key else [], allow_unsigned=allow_unsigned
+            )
+        chosen = _chosen(survey.found, place, sources, names, of_project or "")
         if same_projects:
             await _check_projects(sites, {each.record.project for each in chosen if each.record})
-        return [_owned_by(each, into_project) for each in chosen]
+        if not dry_run:
+            await survey.keep_keys(chosen)
+        _note_unsigned(chosen, place)
+        return [_owned_by(each, into_project) for each in chosen], survey.allow_unsigned
 
-    found = with_replicas(data, config, fetch)
+    found, consent = with_replicas(data, config, fetch)
     beside = config.with_name(f"{CONTROLLER}.toml") if config else None
     controller = Controller(data, beside if beside and beside.exists() else config)
-    rows = _Recovery(controller, place, found, newest=newest, dry_run=dry_run).run()
+    rows = _Recovery(controller, place, found, consent, newest=newest, dry_run=dry_run).run()
     print_backups(rows, as_json)
     if not (as_json or dry_run) and not all(row["problem"] for row in rows):
         click.echo("next: ringstead backup restore NAME --new-server SERVER --project PROJECT")
@@ -100,7 +120,7 @@ def recover(
 
 def _chosen(found: list[Found], place: str, sources: Sequence[str], names: Sequence[str], project: str) -> list[Found]:
     """Return the backups that the filters select. Raises UsageError if there is none, or if a name matches none."""
-    from scheduler.backups.replica import choose
+    from scheduler.backups.replica import UNSIGNED, choose
 
     if not found:
         raise UsageError(f"{place} has no backups; name the bucket that `ringstead backup replicate` has filled")
@@ -111,8 +131,24 @@ def _chosen(found: list[Found], place: str, sources: Sequence[str], names: Seque
         which = unknown[:1]
         if project:
             which.append(f"in project {short(project)!r}")
+        if unread := next((each for each in found if each.unread), None):
+            advice = f"; {UNSIGNED_ADVICE}" if unread.unread == UNSIGNED else ""
+            raise UsageError(
+                f"{place} has no readable backup {' '.join(which)}, but others were not read: {unread.problem}{advice}"
+            )
         raise UsageError(f"{place} has no backup {' '.join(which)}; --dry-run without filters lists all")
     return chosen
+
+
+def _note_unsigned(chosen: Sequence[Found], place: str) -> None:
+    """Say that unsigned backups are among the chosen ones, whether they are taken or skipped."""
+    from scheduler.backups.replica import UNSIGNED
+
+    if count := sum(each.unread == UNSIGNED for each in chosen):
+        click.echo(f"note: {count_text(count, 'unsigned backup')} skipped; {UNSIGNED_ADVICE}", err=True)
+    if count := sum(bool(each.record and not each.key_id) for each in chosen):
+        counted = count_text(count, "backup")
+        click.echo(f"note: {counted} without encryption, which whoever can write to {place} could forge", err=True)
 
 
 async def _check_projects(sites: Sites, projects: set[str]) -> None:
@@ -130,11 +166,21 @@ def _owned_by(found: Found, project: str | None) -> Found:
 
 
 class _Recovery:
-    """One run of the command. `found` has the oldest first."""
+    """One run of the command. `found` has the oldest first. For `consent`, see `RecoverySurvey.allow_unsigned`."""
 
-    def __init__(self, controller: Controller, place: str, found: list[Found], *, newest: bool, dry_run: bool) -> None:
+    def __init__(
+        self,
+        controller: Controller,
+        place: str,
+        found: list[Found],
+        consent: bool | None,
+        *,
+        newest: bool,
+        dry_run: bool,
+    ) -> None:
         self._controller = controller
         self._place = place
+        self._consent = consent
         self._newest = newest
         self._dry_run = dry_run
         self._left: dict[str, list[Found]] = defaultdict(list)
@@ -162,7 +208,8 @@ class _Recovery:
             self._end(found, found.state, found.problem)
             return
         try:
-            work = self._controller.send(RecoverBackup(found.record, self._place), typed=True)
+            request = RecoverBackup(found.record, self._place, consent_for(found, self._consent))
+            work = self._controller.send(request, typed=True)
         except ClusterDown:
             raise
         except RingsteadError as error:

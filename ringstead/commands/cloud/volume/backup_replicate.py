@@ -6,6 +6,7 @@ Backups are objects of one container, so a link copies them like a bucket's. The
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NotRequired, TypedDict, TypeVar
 
@@ -13,6 +14,7 @@ import click
 
 from ringstead.commands.cloud.options import cloud_command, given
 from ringstead.commands.cloud.printing import ColumnsOf, show_list
+from ringstead.commands.cloud.volume.backup_encrypt import ensure_recovery_key
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.cluster.bucket_compare import compare_link
 from ringstead.commands.cluster.bucket_replicate import chosen_link, printable, rate_of, set_link, show, stop_link
@@ -23,7 +25,7 @@ from ringstead.errors import RingsteadError, UsageError
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
     from proxy.store.bucket_settings.settings import ContainerSettings
-    from scheduler.backups.replica import Found, ReplicaBucket
+    from scheduler.backups.replica import Found, ReplicaBucket, Trust
 
 T = TypeVar("T")
 
@@ -40,6 +42,8 @@ class BackupRow(TypedDict):
     created_s: float | None
     state: str
     problem: str
+    encrypted: bool | None
+    """None if its manifest was not read."""
     only_at_target: NotRequired[bool]
 
 
@@ -72,8 +76,11 @@ def replicate(
     """Replicate all projects' backups to another site.
 
     Existing and new backups are copied in the background. Repeat the command to change an option; the others stay. Without
-    options it shows the backlog.
+    options it shows the backlog. If backups are encrypted and the cluster has no recovery key, it makes and prints one.
     """
+    from proxy.store.backup_encryption import BackupEncryption
+    from ringstead.commands.access import Target
+
     changes = given(**options)
     rate = rate_of(limit)
     if deletions is not None:
@@ -81,14 +88,24 @@ def replicate(
     sets = bool(changes or create or rate is not None)
     if stop and (sets or wait):
         raise UsageError("--stop removes the rule; leave out the other options")
+    key_file = Target(data, config).settings().cluster_key_file
 
     async def run(sites: Sites) -> int:
         source = await _container(sites)
+        encryption = BackupEncryption(sites.store)
         if stop:
+            await encryption.remember_target(chosen_link(source, target).target)
             await stop_link(sites, source, target, as_json)
             return 0
         if sets or target is not None:
+            needs_key = changes.get("enabled", True) and await encryption.needs_recovery_key()
+            if needs_key and as_json:  # it is refused before anything has changed
+                await ensure_recovery_key(sites.store, key_file, as_json=True)
             await set_link(sites, source, target, changes, rate, create=create)
+            if needs_key:  # after the target has been checked, so that no error hides the key
+                await ensure_recovery_key(sites.store, key_file, as_json=False)
+        if wait or sets or target is not None:
+            await encryption.store_copies()
         return await show(sites, source, target, wait=wait, as_json=as_json)
 
     return with_replicas(data, config, run)
@@ -107,24 +124,49 @@ def compare(
 ) -> int:
     """Show which backups are complete at the other site.
 
-    Exits with 1 if a backup of this cluster is missing, incomplete or damaged there.
+    Exits with 1 if a backup of this cluster is missing, incomplete or damaged there, or if the recovery key would not
+    open it.
     """
-    from ringstead.services.controller.replica_buckets import LocalBucket, open_bucket
+    from proxy.store.backup_encryption import BackupEncryption
 
     if verify and (objects or repair):
         raise UsageError("--verify cannot be combined with --objects or --repair")
 
     async def run(sites: Sites) -> int:
         source = await _container(sites)
+        if repair:
+            await BackupEncryption(sites.store).store_copies()
         if objects or repair:
             return await compare_link(sites, source, target, deep=True, repair=repair, as_json=as_json)
         place = chosen_link(source, target).target
-        here = await surveyed(LocalBucket(sites.store, source.account, source.container), "this cluster's backups")
-        async with open_bucket(sites, place) as bucket:
-            there = await surveyed(bucket, place, verify=verify)
+        here, there = await survey_both(sites, source, place, verify=verify)
         return _print_comparison(here, there, place, as_json)
 
     return with_replicas(data, config, run)
+
+
+async def survey_both(
+    sites: Sites, source: ContainerSettings, place: str, *, verify: bool
+) -> tuple[list[Found], list[Found]]:
+    """Return this cluster's backups, and the target's as a new cluster with the recovery key would find them."""
+    from ringstead.services.controller.replica_buckets import LocalBucket, open_bucket
+    from ringstead.services.controller.replica_keys import BucketKeys, recovery_obstacles
+    from scheduler.backups.replica import NO_KEY, Trust
+
+    local = LocalBucket(sites.store, source.account, source.container)
+    keys = BucketKeys(sites.store, local)
+    await keys.open(())
+    here = await surveyed(local, "this cluster's backups", trust=Trust(keys.find))
+    unsigned_ids = {each.id for each in here if each.record and not each.key_id}
+    async with open_bucket(sites, place) as bucket:
+        is_strict = await bucket.expects_signed() or any(each.key_id for each in here)
+        trust = Trust(keys.find, lambda backup_id: not is_strict or backup_id in unsigned_ids)
+        there = await surveyed(bucket, place, verify=verify, trust=trust)
+        obstacles = await recovery_obstacles(sites.store, bucket, {each.key_id for each in there if each.key_id})
+    for position, each in enumerate(there):
+        if each.key_id in obstacles and not each.damage:
+            there[position] = replace(each, damage=obstacles[each.key_id], unread=NO_KEY)
+    return here, there
 
 
 def _print_comparison(here: Sequence[Found], there: Sequence[Found], place: str, as_json: bool) -> int:
@@ -151,12 +193,18 @@ def with_replicas(data: Path, config: Path | None, work: Callable[[Sites], Await
         raise RingsteadError(str(error)) from error
 
 
-async def surveyed(bucket: ReplicaBucket, title: str, *, verify: bool = False) -> list[Found]:
+async def surveyed(
+    bucket: ReplicaBucket, title: str, *, verify: bool = False, trust: Trust | None = None
+) -> list[Found]:
     """Return the backups in a bucket, and show a line of progress meanwhile."""
-    from scheduler.backups.replica import survey
+    from scheduler.backups.replica import Trust, survey
 
     with Progress() as progress:
-        return await survey(bucket, lambda done: progress.show(f"reading {title}: {done:.0%}"), verify=verify)
+
+        def show_share(done: float) -> None:
+            progress.show(f"reading {title}: {done:.0%}")
+
+        return await survey(bucket, show_share, verify=verify, trust=trust or Trust())
 
 
 def fields_of(found: Found) -> BackupRow:
@@ -172,6 +220,7 @@ def fields_of(found: Found) -> BackupRow:
         "created_s": record.created_s if record else None,
         "state": found.state,
         "problem": found.problem,
+        "encrypted": bool(found.key_id) if record else None,
     }
 
 
@@ -186,9 +235,13 @@ def print_backups(rows: Sequence[BackupRow], as_json: bool) -> None:
         "STATE": lambda row: f"{row['state']}, only there" if row.get("only_at_target") else row["state"],
     }
     show_list(rows, columns, as_json=as_json)
+    names_by_problem: dict[str, list[str]] = {}
     for row in rows:
         if row["problem"] and not as_json:
-            click.echo(printable(f"{row['name']}: {row['problem']}".encode()))
+            names_by_problem.setdefault(row["problem"], []).append(row["name"])
+    for problem, names in names_by_problem.items():
+        subject = names[0] if len(names) == 1 else f"{names[0]} and {len(names) - 1:,} more"
+        click.echo(printable(f"{subject}: {problem}".encode()))
 
 
 async def _container(sites: Sites) -> ContainerSettings:

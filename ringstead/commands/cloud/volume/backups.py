@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ringstead.commands.cloud.client import OldController
 from ringstead.commands.cloud.options import combined, filled, given, project_option
 from ringstead.commands.cloud.printing import ColumnsOf, show_list
 from ringstead.commands.cloud.resources import Pairs, delete_command, list_command, show_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
+from ringstead.commands.cloud.volume.backup_encrypt import encrypt
 from ringstead.commands.cloud.volume.backup_recover import recover
 from ringstead.commands.cloud.volume.backup_replicate import compare, replicate
 from ringstead.commands.cloud.when import Duration, when_text
@@ -36,6 +39,7 @@ from scheduler.requests.backups import (
     ScanBackups,
     SetSchedule,
     ShowBackup,
+    ShowBackupEncryption,
     ShowProtection,
     VerifyBackup,
 )
@@ -81,11 +85,11 @@ _lock_option = click.option(
 
 @click.group(
     cls=Group,
-    commands=[backup_cluster, control, replicate, compare, recover],
+    commands=[backup_cluster, control, encrypt, replicate, compare, recover],
     sections={
         "Back up and restore": "create list show restore delete schedule",
         "Check": "status verify scan",
-        "Second site": "replicate compare recover",
+        "Second site": "encrypt replicate compare recover",
         "Control data": "control cluster",
     },
 )
@@ -126,7 +130,13 @@ list_ = list_command(
 )
 
 
-@show_command(backup, ShowBackup, lambda answer: answer["backup"])
+def _encryption(session: Session, found: BackupJson) -> dict[str, bool | None]:
+    with suppress(OldController):
+        return {"encrypted": session.send(ShowBackupEncryption(found["id"], found["project"]))["answer"]}
+    return {"encrypted": None}
+
+
+@show_command(backup, ShowBackup, lambda answer: answer["backup"], flags=_encryption)
 def show(found: BackupJson) -> Pairs:
     """Show a backup."""
     disks = [f"{each['name']} ({short_size_text(each['size_bytes'])})" for each in found["contents"]]

@@ -21,6 +21,7 @@ from proxy.migration.sources import SourceBucket, seal, unseal
 from proxy.reports.notifier import Notifier
 from proxy.reports.senders import Endpoint
 from proxy.sites.registry import SEALING_PURPOSE, Registry
+from proxy.store.backup_encryption import BackupEncryption
 from proxy.store.bucket_settings.settings import SOURCE
 from proxy.store.encryption.recovery_key import RecoveryKey
 from proxy.store.encryption.sealing import SecretUnreadable
@@ -196,6 +197,21 @@ async def test_all_keys_of_temporary_urls_are_old_if_the_rotation_has_no_time(se
     assert await old.find() == {kinds.TEMP_URL_KEYS: ["AUTH_default"]}
     await old.expire(kinds.TEMP_URL_KEYS)
     assert await setting.identity.store.account_metadata("AUTH_default") == {}
+
+
+async def test_the_backup_key_is_listed_until_it_is_newer_than_an_old_recovery_key(setting: Setting) -> None:
+    store = setting.identity.store
+    encryption = BackupEncryption(store)
+    old, new = (RecoveryKey(letter * 20).site_key(letter * 16) for letter in (b"o", b"n"))
+    await encryption.add_key()
+    await store.keys.set_site_key(old, replaces=None)
+    setting.rotate()
+    assert (await setting.old().find())[kinds.BACKUP_KEY] == [(await encryption.current()).id.hex()]
+    await encryption.add_key()
+    await store.keys.set_site_key(new, replaces=old)
+    assert list(await setting.old().find()) == [kinds.BACKUP_KEY]
+    await encryption.add_key()
+    assert await setting.old().find() == {}
 
 
 async def test_the_recovery_key_is_listed_until_it_is_replaced(setting: Setting) -> None:
