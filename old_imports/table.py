@@ -553,6 +553,11 @@ RENAMED = {
     },
     "scheduler.lifecycle.actions.adopt_vm": {"ACTIONS": "old_imports.members.tasks.ADOPT_VM"},
     "scheduler.lifecycle.actions.backups": {"ACTIONS": "old_imports.members.tasks.BACKUPS"},
+    "scheduler.lifecycle.backups.planner": {
+        "SWEEP_S_MAX": "scheduler.lifecycle.backups.leftovers.SWEEP_S_MAX",
+        "TRANSFERS_MAX": "scheduler.lifecycle.backups.slots.LONG_IN_CONTROLLER_MAX",
+        "log": "scheduler.lifecycle.backups.leftovers.log",
+    },
     "scheduler.lifecycle.actions.restore": {"ACTIONS": "old_imports.members.tasks.RESTORE"},
     "scheduler.lifecycle.actions.servers": {
         "GRACE_S": "scheduler.lifecycle.actions.server_power.GRACE_S",

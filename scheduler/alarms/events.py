@@ -21,7 +21,7 @@ from sqlalchemy import Connection, func, select
 
 from scheduler.alarms.event_types import IMAGE_CHANGE, OPERATIONS, STATE_CHANGE, Event
 from scheduler.alarms.resources import GROUP_KEY
-from scheduler.lifecycle.backups.operations import queue_of
+from scheduler.lifecycle.backups.operations import source_of_queue
 from scheduler.records import store
 from scheduler.records.applications.alarms import AlarmCursorRecord
 from scheduler.records.tables import IMAGES, TASKS
@@ -151,7 +151,7 @@ def _task_events(
     operation = _operation_of(task)
     if not operation:
         return
-    subject = task.subject.removeprefix(queue_of(""))
+    subject = source_of_queue(task.subject)
     name = task.data.subject_name
     is_deleted = operation.endswith(".delete") and task.state is TaskState.DONE
     traits = {

@@ -52,6 +52,8 @@ class UsageHistory:
     start_s: float
     end_s: float
     spans: tuple[Span, ...]
+    backup_gib_hours: Mapping[str, float] = field(default_factory=dict)
+    """By project, for those that had backups."""
 
     def by_project(self) -> dict[str, list[Span]]:
         """Return the spans of each project, in the order of projects."""
@@ -62,6 +64,13 @@ class UsageHistory:
 
     def totals(self) -> dict[str, dict[str, float]]:
         """Return each project's figures, by their names in reports."""
+        totals = self.claimed_totals()
+        for project, gib_hours in self.backup_gib_hours.items():
+            totals.setdefault(project, {})["backup_gib_hours"] = gib_hours
+        return totals
+
+    def claimed_totals(self) -> dict[str, dict[str, float]]:
+        """Return the figures of servers and volumes alone. Commands of earlier releases fail on any other."""
         return {project: self._total(spans) for project, spans in self.by_project().items()}
 
     def _total(self, spans: Iterable[Span]) -> dict[str, float]:

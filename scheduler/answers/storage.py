@@ -144,6 +144,7 @@ class Protection:
     tested_s        when a test restore last succeeded
     problem         why the last backup or test failed, or that a schedule is behind
     database        the instance whose server it is. The other fields are then about that instance's backups
+    stored_bytes    what all its backups take in the object store; None while that is not known
     """
 
     kind: SourceKind
@@ -156,6 +157,26 @@ class Protection:
     tested_s: float
     problem: str
     database: str = ""
+    stored_bytes: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class BackupSource:
+    """A server or volume that has backups, and may be deleted itself.
+
+    count, oldest_s, newest_s   of the backups that lists show
+    stored_bytes                what they take in the object store, with expired ones that wait to be pruned; None while
+                                that is not known
+    """
+
+    kind: SourceKind
+    id: str
+    name: str
+    project: str
+    count: int
+    oldest_s: float
+    newest_s: float
+    stored_bytes: int | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,13 +17,18 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import groupby, islice
 from typing import Final
 
 from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord
 
 DAY_S: Final = 86400
 RETRY_S: Final = 900
-"""How long after a failed backup the next one is tried."""
+"""How long after a failed backup the next one is tried, unless a quarter of the interval is shorter."""
+FREQUENT_S: Final = 900
+"""A schedule with a shorter interval is frequent. It prunes a source's expired backups about this often."""
+SHORT_BYTES_MAX: Final = 1 << 30
+"""A backup that reads more is a long transfer."""
 TEST_RETRY_S: Final = 6 * 3600
 INCREMENTS_MAX: Final = 29
 """Then the whole disk is read again, so that a change which a pool failed to track does not stay out for ever."""
@@ -49,29 +54,88 @@ def good(backups: Iterable[BackupRecord], now_s: float = math.inf) -> list[Backu
     return sorted(found, key=lambda each: each.created_s, reverse=True)
 
 
+def is_frequent(schedule: ScheduleRecord) -> bool:
+    return schedule.every_s < FREQUENT_S
+
+
 def is_due(schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: float) -> bool:
     """Whether a source needs a backup now. `backups`, here and below, are this schedule's of this source."""
+    return backup_due_s(schedule, backups, now_s) <= now_s
+
+
+def backup_due_s(schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: float) -> float:
+    """Return from when on the source needs its next backup."""
     start_s = interval_start_s(schedule, now_s)
+    next_start_s = start_s + schedule.every_s
     present = [each for each in backups if start_s <= each.created_s and not is_future(each.created_s, now_s)]
-    return not good(present) and all(now_s - each.created_s >= RETRY_S for each in present)
+    if good(present):
+        return next_start_s
+    retry_s = min(RETRY_S, schedule.every_s / 4)
+    return min(next_start_s, max((each.created_s + retry_s for each in present), default=start_s))
+
+
+def freezes(schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: float) -> bool:
+    """Whether a backup that starts now freezes the guest's file systems.
+
+    A freeze stalls the guest's writes. So a frequent schedule freezes only for its first backup, and for each day's
+    last, which is the one that retention keeps longest. If that interval is missed, the next backup makes up for it.
+    """
+    if not is_frequent(schedule):
+        return True
+    midnight_s = now_s // DAY_S * DAY_S
+    todays_last_s = interval_start_s(schedule, midnight_s + DAY_S - 1)
+    since_s = todays_last_s if todays_last_s <= now_s else interval_start_s(schedule, midnight_s - 1)
+    return not any(since_s <= each.created_s and not is_future(each.created_s, now_s) for each in backups)
+
+
+def is_short(schedule: ScheduleRecord, of_source: Sequence[BackupRecord], now_s: float) -> bool:
+    """Whether a source's next backup is likely to copy little, given its backups of all schedules.
+
+    One large backup may have been the first. Two in a row show that the disks are busy, or that nothing tracks them.
+    """
+    latest = good(of_source, now_s)[:2]
+    if not latest or (len(latest) == 2 and min(each.read_bytes for each in latest) > SHORT_BYTES_MAX):
+        return False
+    return is_frequent(schedule) or now_s - latest[0].created_s < FREQUENT_S
 
 
 def to_test(schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: float) -> BackupRecord | None:
     """The backup that needs a test restore now."""
-    if not schedule.test_every_s or not (candidates := good(backups, now_s)):
-        return None
-    tests = [each for each in backups if not is_future(each.tested_s, now_s)]
+    return good(backups, now_s)[0] if restore_due_s(schedule, backups, now_s) <= now_s else None
+
+
+def restore_due_s(schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: float) -> float:
+    """Return from when on the source needs its next test restore. That is never while it has no good backup."""
+    if not schedule.test_every_s or not good(backups, now_s):
+        return math.inf
+    tests = [each for each in backups if each.tested_s and not is_future(each.tested_s, now_s)]
     if not tests:
-        return candidates[0]
+        return 0.0
     last = max(tests, key=lambda each: each.tested_s)
-    wait_s = min(TEST_RETRY_S, schedule.test_every_s) if last.test_fault else schedule.test_every_s
-    return candidates[0] if now_s - last.tested_s >= wait_s else None
+    return last.tested_s + (min(TEST_RETRY_S, schedule.test_every_s) if last.test_fault else schedule.test_every_s)
+
+
+def prune_due_s(schedules: Sequence[ScheduleRecord], of_source: Sequence[BackupRecord], now_s: float) -> float:
+    """Return from when on a source needs a prune, given the schedules that cover it and all its backups.
+
+    A prune reads all of the source's manifests, and holds up its backups. So under a frequent schedule it waits for
+    the backups that expire in FREQUENT_S, or until no backup has been made for that long.
+    """
+    marked_count = sum(each.state is BackupState.DELETING for each in of_source)
+    debts_s = [each.blocks_locked_until_s for each in of_source if each.state is BackupState.DELETED]
+    due_s = 0.0 if marked_count else min(debts_s, default=math.inf)
+    every_s = min((each.every_s for each in schedules), default=FREQUENT_S)
+    if every_s >= FREQUENT_S or marked_count * every_s >= FREQUENT_S:
+        return due_s
+    made_s = (each.created_s for each in of_source if not is_future(each.created_s, now_s))
+    return max(due_s, max(made_s, default=0.0) + FREQUENT_S)
 
 
 def expired(
     schedule: ScheduleRecord, backups: Sequence[BackupRecord], now_s: float, order: Mapping[str, int] | None = None
 ) -> list[BackupRecord]:
-    """Return the backups that no rule keeps. The one that was tested last is kept too: it is known to restore.
+    """Return the backups that no rule keeps. The last one that passed a test is kept too: it is known to restore. So is
+    the last one that was tested, whose record tells `status` the result and the schedule when the next test is due.
 
     `order` numbers the ids of backups as they were made, as far as that is known. It depends on no clock.
     """
@@ -80,13 +144,19 @@ def expired(
         return []
     numbered = sorted((each for each in good(backups) if each.id in numbers), key=lambda each: numbers[each.id])
     kept = usable[:last_count] + numbered[-last_count:]
-    for count, period in ((schedule.keep_daily, "%F"), (schedule.keep_weekly, "%G%V"), (schedule.keep_monthly, "%Y%m")):
-        newest: dict[str, BackupRecord] = {}
-        for each in usable:
-            newest.setdefault(datetime.fromtimestamp(each.created_s, UTC).strftime(period), each)
-        kept += list(newest.values())[:count]
-    if schedule.test_every_s and (passed := [each for each in usable if each.tested_s and not each.test_fault]):
-        kept.append(max(passed, key=lambda each: each.tested_s))
+    rules = (
+        (schedule.keep_hourly, _hour_of),
+        (schedule.keep_daily, _day_of),
+        (schedule.keep_weekly, _week_of),
+        (schedule.keep_monthly, _month_of),
+    )
+    for count, period_of in rules:
+        periods = groupby(usable, key=period_of)
+        kept += [next(of_period) for _, of_period in islice(periods, count)]
+    if schedule.test_every_s:
+        tested = sorted((each for each in usable if each.tested_s), key=lambda each: each.tested_s)
+        passed = [each for each in tested if not each.test_fault]
+        kept += passed[-1:] + tested[-1:]
     ids = {each.id for each in kept}
     before_s = {
         BackupState.AVAILABLE: now_s + SKEW_S_MAX,
@@ -98,6 +168,24 @@ def expired(
         for each in backups
         if each.id not in ids and each.created_s < before_s.get(each.state, 0) and each.locked_until_s <= now_s
     ]
+
+
+def _hour_of(backup: BackupRecord) -> float:
+    return backup.created_s // 3600
+
+
+def _day_of(backup: BackupRecord) -> float:
+    return backup.created_s // DAY_S
+
+
+def _week_of(backup: BackupRecord) -> float:
+    """Return the number of its ISO week since 1970. Those begin on Monday."""
+    return (backup.created_s - _FIRST_SUNDAY_S - DAY_S) // (7 * DAY_S)
+
+
+def _month_of(backup: BackupRecord) -> float:
+    date = datetime.fromtimestamp(backup.created_s, UTC)
+    return 12 * date.year + date.month
 
 
 def blocks_locked_until_s(created_s: float, lock_s: int) -> float:

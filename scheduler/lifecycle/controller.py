@@ -32,7 +32,7 @@ from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import SchedulerError
 from scheduler.leases import handover
 from scheduler.lifecycle.backups.lazy_restores import PinKeeper
-from scheduler.lifecycle.backups.planner import run_planner
+from scheduler.lifecycle.backups.planner import Planner, run_planner
 from scheduler.lifecycle.failover.fencing import Fencer
 from scheduler.lifecycle.failover.keeper import FailoverKeeper
 from scheduler.lifecycle.failover.returns import keep_returning
@@ -137,6 +137,7 @@ class Controller:
             servers=servers,
         )
         self.watcher = Watcher(tools, servers)
+        self.backup_planner = Planner(tools, servers, self.executor)
         self.image_transfers = ImageTransfers(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)
         self.failover = FailoverKeeper(tools, self.refresher, self.executor)
@@ -178,8 +179,8 @@ class Controller:
             if self.fencer is not None:
                 nursery.start_soon(self.fencer.run)
             if self.tools.backups is not None:
-                nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked)
                 nursery.start_soon(PinKeeper(self.tools).run)
+                nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked, self.backup_planner)
 
     async def add_default_flavors(self) -> None:
         """Give a new cloud its flavors. Like the other steps of the start, this waits for a database that fails."""

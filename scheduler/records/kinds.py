@@ -554,6 +554,10 @@ KINDS: Final = (
         Stored("scheduler.records.volume.backups.BackupUsageRecord", "backup_usage", indexed="project"),
     ),
     RecordKind(
+        "sample of backups",
+        Stored("scheduler.records.volume.backups.BackupSampleRecord", "backup_samples", ("owner start_s",)),
+    ),
+    RecordKind(
         "console token",
         Stored(
             "scheduler.records.compute.console_tokens.ConsoleTokenRecord",

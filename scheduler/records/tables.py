@@ -29,6 +29,7 @@ POOL_SECRETS = Table(
 
 # Short names for handwritten queries.
 BACKUPS = METADATA.tables["backups"]
+BACKUP_USAGE = METADATA.tables["backup_usage"]
 CONSOLE_TOKENS = METADATA.tables["console_tokens"]
 FIRST_BOOTS = METADATA.tables["first_boots"]
 FLAVORS = METADATA.tables["flavors"]
@@ -45,6 +46,8 @@ VOLUMES = METADATA.tables["volumes"]
 
 Index("ix_tasks_state_not_before", TASKS.c.state, TASKS.c.not_before_s)
 Index("ix_tasks_subject_state", TASKS.c.subject, TASKS.c.state)
+Index("ix_backups_state_source_created", BACKUPS.c.state, BACKUPS.c.source_id, BACKUPS.c.created_s)
+Index("ix_backups_tested", BACKUPS.c.tested_s)
 
 _LIST_KEYS: Final = {
     "addresses": ("address",),
@@ -67,6 +70,8 @@ TASK_ACTION = TASKS.c.data["action"].as_string()
 TASK_CLONE_OF = TASKS.c.data["clone_of"].as_string()
 TASK_BACKUP = TASKS.c.data["backup"].as_string()
 """The id of the backup that a task reads or writes."""
+TASK_ROUTINE = TASKS.c.data["routine"].as_boolean()
+"""True for the tasks of frequent schedules, and NULL for others."""
 TASK_SERVERS = (TASKS.c.data["server"].as_string(), TASKS.c.data["from_server"].as_string())
 """Where the task of a volume has the id of its server."""
 TASK_SNAPSHOT = TASKS.c.data["snapshot"].as_string()

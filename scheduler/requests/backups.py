@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from scheduler.answers.as_json.backups import (
         BackupListJson,
         BackupScanJson,
+        BackupSourceListJson,
         BackupStatusListJson,
         BackupWorkJson,
         OneBackupJson,
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from scheduler.answers.as_json.storage import VolumeWorkJson
     from scheduler.answers.servers import ServerWork
     from scheduler.answers.storage import (
+        BackupSource,
         BackupWork,
         Protection,
         Scan,
@@ -50,7 +52,22 @@ class CreateBackup(InProject["BackupWork", "BackupWorkJson"], action="backup.cre
 
 
 class ListBackups(Request["tuple[BackupRecord, ...]", "BackupListJson"], action="backup.list"):
-    """The oldest first. `source` is the id of a server or volume, its name, or the name that it had."""
+    """The oldest first. `source` is the id of a server or volume, its name, or the name that it had.
+
+    newest                only so many, the newest; 0 is all
+    before_s, before_id   only those before the backup with this time and id, which begins the page that was read last
+    """
+
+    project: str = ""
+    source: str = ""
+    source_id: str = ""
+    newest: int = 0
+    before_s: float = 0.0
+    before_id: str = ""
+
+
+class ListBackupSources(Request["tuple[BackupSource, ...]", "BackupSourceListJson"], action="backup.source-list"):
+    """The servers and volumes that have backups, by project and name. The filters are those of `ListBackups`."""
 
     project: str = ""
     source: str = ""

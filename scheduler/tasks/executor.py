@@ -55,11 +55,13 @@ class ExecutorSettings:
     lease_s        how long a lease lasts without renewal, and so how long a dead controller's tasks wait
     poll_s         how often the table is polled when nothing wakes the executor
     tasks_max      how many tasks are worked on at a time
+    backups_max    how many tasks on backups come on top of those. They take long, and nobody should wait for them
     """
 
     lease_s: float = 20.0
     poll_s: float = 0.5
     tasks_max: int = 64
+    backups_max: int = 64
 
 
 @dataclass(frozen=True)
@@ -96,8 +98,11 @@ class Executor:
         self._wake = trio.Event()
         self._steps: WeakValueDictionary[int, trio.Event] = WeakValueDictionary()
         self._working = 0
+        self._backup_count = 0
+        """The tasks on backups among those."""
+        self._backup_ended = trio.Event()
         self._waiting_count = 0
-        """Suspects that wait for their turn. They must not keep other tasks from starting."""
+        """Suspects that wait for their turn, without those on backups. They must not keep other tasks from starting."""
         self._performed = 0
         self._lost = 0
         self._defects = 0
@@ -113,15 +118,16 @@ class Executor:
         """Set when this controller has stored the task's next stage. Another controller's work sets nothing."""
         return self._steps.setdefault(task_id, trio.Event())
 
+    def next_backup_end(self) -> trio.Event:
+        """Set when this controller has ended or postponed a task on backups."""
+        return self._backup_ended
+
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Perform tasks until cancelled."""
 
         async def start_tasks() -> None:
             self._wake = trio.Event()
-            while self._working - self._waiting_count < self._settings.tasks_max:
-                if (taken := await self._take()) is None:
-                    return
-                self._working += 1
+            while (taken := await self._take()) is not None:
                 nursery.start_soon(self._work, taken)
 
         jobs = self._tools.jobs
@@ -134,16 +140,27 @@ class Executor:
         """Work until there is nothing that can be done now; for tests."""
         await write_end_marks(self._tools)
         while (taken := await self._take()) is not None:
-            self._working += 1
             await self._work(taken)
 
     async def _take(self) -> _Taken | None:
+        """Take up a task for which there is room, and count it. The caller must `_work` on it."""
+        has_room = self._working - self._backup_count - self._waiting_count < self._settings.tasks_max
+        has_room_for_backups = self._backup_count < self._settings.backups_max
+        if not has_room and not has_room_for_backups:
+            return None
+        of_backups = None if has_room and has_room_for_backups else has_room_for_backups
+
         def take(connection: Connection) -> _Taken | None:
             now_s, lease_now_s = self._tools.now_s(), self._tools.lease_now_s(connection)
-            task = tasks.take(connection, self._owner, now_s, self._settings.lease_s, lease_now_s=lease_now_s)
+            lease_s = self._settings.lease_s
+            task = tasks.take(connection, self._owner, now_s, lease_s, lease_now_s=lease_now_s, of_backups=of_backups)
             return None if task is None else _Taken(task, attempts.begin(connection, TASK.of(task)))
 
-        return await self._tools.database.transact(take)
+        taken = await self._tools.database.transact(take)
+        if taken is not None:
+            self._working += 1
+            self._backup_count += _is_of_backups(taken.task)
+        return taken
 
     async def _work(self, taken: _Taken) -> None:
         """Perform stages until the task is closed, must wait, or is taken over."""
@@ -160,6 +177,10 @@ class Executor:
         finally:
             self._working -= 1
             self._wake.set()
+            if _is_of_backups(task):
+                self._backup_count -= 1
+                self._backup_ended.set()
+                self._backup_ended = trio.Event()
 
     async def _stage(self, taken: _Taken) -> _Taken | None:
         """Perform one stage. Returns the task if its next stage is due at once."""
@@ -265,7 +286,7 @@ class Executor:
         kind = KINDS[job.task.kind]
         try:
             with self._tools.suspects.running(attempt, is_recovery=kind.is_recovery) as run:
-                await self._await_turn(run)
+                await self._await_turn(run, job.task)
                 await guard.before_stage()
                 return await kind.stages[job.task.stage].action(job)
         except (LostLease, MayHaveRun) as error:
@@ -278,12 +299,13 @@ class Executor:
                 return Outcome(Event.AGAIN, f"a defect: {type(error).__name__}: {error}"[:1000])
             return outcome
 
-    async def _await_turn(self, run: Run) -> None:
-        self._waiting_count += run.attempt.is_suspect
+    async def _await_turn(self, run: Run, task: TaskRecord) -> None:
+        is_counted = run.attempt.is_suspect and not _is_of_backups(task)
+        self._waiting_count += is_counted
         try:
             await self._tools.suspects.admit(run, self._tools.database)
         finally:
-            self._waiting_count -= run.attempt.is_suspect
+            self._waiting_count -= is_counted
 
     async def _keep_lease(self, task: TaskRecord, progress: _Progress, action: trio.CancelScope, watch: _Watch) -> None:
         """Renew the lease; cancel the action when that fails in time, or when the task is cancelled."""
@@ -309,6 +331,10 @@ class Executor:
         return lambda connection: task_fence.renew(
             connection, task, self._tools.lease_now_s(connection), self._settings.lease_s, progress.done
         )
+
+
+def _is_of_backups(task: TaskRecord) -> bool:
+    return task.subject.startswith(tasks.BACKUP_QUEUES)
 
 
 class _Progress:

@@ -30,6 +30,9 @@ from scheduler.tasks.task_names import subject_names
 
 PAUSE_S_MAX: Final = 86400.0
 """A task that is due later, and is not held, was dated by a wrong clock. It is taken at once."""
+BACKUP_QUEUES: Final = "backups-"
+"""How the subjects of the tasks that make, check and delete backups begin."""
+IS_OF_BACKUPS: Final = TASKS.c.subject.startswith(BACKUP_QUEUES)
 
 # Every stage of every task runs these, so they are built once.
 _EARLIER: Final = TASKS.alias("earlier")
@@ -48,6 +51,7 @@ _DUE: Final = (
     .order_by(TASKS.c.id)
     .limit(8)
 )
+_DUE_BY_KIND: Final = {None: _DUE, True: _DUE.where(IS_OF_BACKUPS), False: _DUE.where(~IS_OF_BACKUPS)}
 _OPEN_CLONES: Final = select(TASKS.c.id).where(
     TASKS.c.state == TaskState.OPEN.value,
     ~TASKS.c.cancelled,
@@ -127,13 +131,22 @@ def database_clock(connection: Connection) -> float:
 
 
 def take(
-    connection: Connection, owner: str, now_s: float, lease_s: float, *, lease_now_s: float | None = None
+    connection: Connection,
+    owner: str,
+    now_s: float,
+    lease_s: float,
+    *,
+    lease_now_s: float | None = None,
+    of_backups: bool | None = None,
 ) -> TaskRecord | None:
-    """Take up the oldest task that can be worked on now; None if there is none. `lease_now_s`: the time by the
-    leases' clock, where that is another one."""
+    """Take up the oldest task that can be worked on now; None if there is none.
+
+    lease_now_s   the time by the leases' clock, where that is another one
+    of_backups    True takes only a task in the queues of backups, and False only another
+    """
     lease_now_s = now_s if lease_now_s is None else lease_now_s
     times = {"now_s": now_s, "too_late_s": now_s + PAUSE_S_MAX, "lease_now_s": lease_now_s}
-    for (number,) in statements.stored_rows(connection, _DUE, times):
+    for (number,) in statements.stored_rows(connection, _DUE_BY_KIND[of_backups], times):
         if TASK.take(connection, number, owner, lease_now_s, lease_s):
             task = store.get(connection, TaskRecord, number)
             if task.state is TaskState.OPEN and task.not_before_s <= NEVER_S / 2:

@@ -21,8 +21,8 @@ from scheduler.errors import QuotaExceeded, RequestError, SchedulerError
 from scheduler.records import kinds, store
 from scheduler.records.network.networks import NetworkQuotaRecord
 from scheduler.records.quotas import project_bytes
-from scheduler.records.quotas.quota_table import COUNTED, RECORD_BYTES
-from scheduler.records.tables import SERVERS, SNAPSHOTS, TASKS, VOLUMES
+from scheduler.records.quotas.quota_table import BACKUP_BYTES, COUNTED, RECORD_BYTES
+from scheduler.records.tables import BACKUP_USAGE, SERVERS, SNAPSHOTS, TASKS, VOLUMES
 from scheduler.records.types import PoolRecord, TaskState
 
 KINDS: Final[Mapping[str, type[Any]]] = {kind.quota.name: kind.record for kind in kinds.KINDS if kind.quota}
@@ -61,6 +61,9 @@ def near_record_bytes_max(connection: Connection) -> dict[str, tuple[int, int]]:
 def count(connection: Connection, project: str, kind: str) -> int:
     if kind == RECORD_BYTES.name:
         return project_bytes.used_bytes(connection, project)
+    if kind == BACKUP_BYTES.name:
+        query = select(func.sum(BACKUP_USAGE.c.stored_bytes)).where(BACKUP_USAGE.c.project == project)
+        return int(connection.scalar(query) or 0)
     if kind == "snapshots":
         return _count_snapshots(connection, project)
     if (through := COUNTED[kind].through) is None:

@@ -1,4 +1,4 @@
-"""One report of servers, volumes and objects by project, for the API and for `ringstead usage`."""
+"""One report of servers, volumes, backups and objects by project, for the API and for `ringstead usage`."""
 
 from __future__ import annotations
 
@@ -42,6 +42,7 @@ class ProjectUsage:
     writes: int
     received_bytes: int
     sent_bytes: int
+    backup_gib_hours: float = 0.0
 
 
 def parse_period(start: str, end: str, now_s: float) -> Period:

@@ -1,4 +1,7 @@
-"""Quotas and limits of Block Storage: those of `ringstead quota`. They also count servers' root disks and snapshots."""
+"""Quotas and limits of Block Storage: those of `ringstead quota`. They also count servers' root disks and snapshots.
+
+`backup_gigabytes` is what the backups of volumes and servers take in the object store. Cinder adds up the volumes' sizes.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,11 @@ from ringstead.api.core.cloud import (
     gibibytes,
 )
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.records.quotas.quota_table import BACKUP_BYTES
 from scheduler.requests.backups import ListVolumeBackups
 from scheduler.requests.projects import SetNetworkQuota, SetQuota, ShowNetworkQuota, ShowQuota
 
-_FIXED: Final = dict.fromkeys(("per_volume_gigabytes", "backups", "backup_gigabytes", "groups"), -1)
+_FIXED: Final = dict.fromkeys(("per_volume_gigabytes", "backups", "groups"), -1)
 _LIMITS: Final = {
     "volumes": ("maxTotalVolumes", "totalVolumesUsed"),
     "gigabytes": ("maxTotalVolumeGigabytes", "totalGigabytesUsed"),
@@ -27,7 +31,9 @@ routes = Routes()
 
 async def _details(call: Call, project: str) -> dict[str, Json]:
     found, counted = await call.ask(ShowQuota(project)), await call.ask(ShowNetworkQuota(project))
+    backup_bytes = counted.limits.get(BACKUP_BYTES.name)
     limits = _FIXED | {
+        "backup_gigabytes": -1 if backup_bytes is None else backup_bytes // GIB,
         "snapshots": counted.limits.get("snapshots", -1),
         "volumes": -1 if found.quota.volumes is None else found.quota.volumes,
         "gigabytes": -1 if found.quota.disk_bytes is None else found.quota.disk_bytes // GIB,
@@ -35,7 +41,7 @@ async def _details(call: Call, project: str) -> dict[str, Json]:
     backups = await call.ask(ListVolumeBackups(project))
     used = {
         "backups": len(backups),
-        "backup_gigabytes": sum(gibibytes(backup.notes.size_bytes) for backup in backups),
+        "backup_gigabytes": gibibytes(counted.used[BACKUP_BYTES.name]),
         "volumes": found.usage.volumes,
         "gigabytes": gibibytes(found.usage.disk_bytes),
         "snapshots": counted.used["snapshots"],
@@ -73,12 +79,15 @@ async def _show_defaults(call: Call) -> Json:
 async def _update(call: Call) -> Json:
     project = call.path("project")
     body = (await call.body("quota_set")).only(
-        "volumes", "gigabytes", "snapshots", "force", tenant_id=project, **_FIXED
+        "volumes", "gigabytes", "snapshots", "backup_gigabytes", "force", tenant_id=project, **_FIXED
     )
     volumes = body.integer("volumes", minimum=-1) if "volumes" in body else None
     disk_bytes = max(-1, body.integer("gigabytes", minimum=-1) * GIB) if "gigabytes" in body else None
-    if "snapshots" in body:
-        await call.ask(SetNetworkQuota(project, {"snapshots": body.integer("snapshots", minimum=-1)}))
+    counted = {"snapshots": body.integer("snapshots", minimum=-1)} if "snapshots" in body else {}
+    if "backup_gigabytes" in body:
+        counted[BACKUP_BYTES.name] = max(-1, body.integer("backup_gigabytes", minimum=-1) * GIB)
+    if counted:
+        await call.ask(SetNetworkQuota(project, counted))
     await call.ask(SetQuota(project, volumes=volumes, disk_bytes=disk_bytes))
     return {"quota_set": {name: each["limit"] for name, each in (await _details(call, project)).items()}}
 
@@ -86,4 +95,4 @@ async def _update(call: Call) -> Json:
 @routes.delete("/os-quota-sets/{project}", Rule.ADMIN)
 async def _reset(call: Call) -> None:
     await call.ask(SetQuota(call.path("project"), volumes=-1, disk_bytes=-1))
-    await call.ask(SetNetworkQuota(call.path("project"), {"snapshots": -1}))
+    await call.ask(SetNetworkQuota(call.path("project"), {"snapshots": -1, BACKUP_BYTES.name: -1}))

@@ -51,7 +51,10 @@ def usage(
     cloud = {}
     has_controller = config is not None or (data / "config" / "controller.toml").exists()
     if has_controller and not objects_only:
-        cloud = Controller(data, config).send(ShowUsage(period.start_s, period.end_s, project))["projects"]
+        answer = Controller(data, config).send(ShowUsage(period.start_s, period.end_s, project))
+        cloud = answer["projects"]
+        for name, gib_hours in answer.get("backups", {}).items():
+            cloud.setdefault(name, {})["backup_gib_hours"] = gib_hours
     elif not objects_only:
         click.echo("ringstead: no controller runs on this machine, so servers and volumes are left out", err=True)
 
@@ -88,12 +91,12 @@ def _print_tables(lines: list[ProjectUsage], *, with_servers: bool) -> None:
     objects = []
     for line in lines:
         hours = (line.server_hours, line.vcpu_hours, line.memory_gib_hours, line.disk_gib_hours, line.volume_gib_hours)
-        servers.append([line.project, *(f"{each:,.2f}" for each in hours)])
+        servers.append([line.project, *(f"{each:,.2f}" for each in (*hours, line.backup_gib_hours))])
         traffic = (f"{line.reads:,}", f"{line.writes:,}", size_text(line.received_bytes), size_text(line.sent_bytes))
         objects.append([line.project, f"{line.object_gib_hours:,.2f}", *traffic])
     if with_servers:
         click.echo()
-        columns = ("PROJECT", "SERVER h", "VCPU h", "MEMORY GiB h", "DISKS GiB h", "VOLUMES GiB h")
+        columns = ("PROJECT", "SERVER h", "VCPU h", "MEMORY GiB h", "DISKS GiB h", "VOLUMES GiB h", "BACKUPS GiB h")
         print_table(columns, servers, left=("PROJECT",))
     if lines:
         click.echo()

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 import click
 
 from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.volume.backup_list import every_record
 from ringstead.commands.cloud.volume.backup_survey import UNSIGNED_ADVICE
 from ringstead.commands.output import count_text, print_table, safe_text
 from ringstead.commands.restore import servers
@@ -17,7 +18,7 @@ from ringstead.commands.restore.servers import Backups, Candidate, RestoreSteps
 from ringstead.control_data.bucket_records import LostBucket
 from scheduler.backups.losses import Loss, Losses
 from scheduler.backups.replica import NO_KEY, UNSIGNED, Found
-from scheduler.requests.backups import CheckForLosses, ListBackups
+from scheduler.requests.backups import CheckForLosses
 from scheduler.requests.databases import ListDatabases
 from scheduler.requests.tasks import ListTasks
 from scheduler.tasks.holds import is_held
@@ -74,7 +75,7 @@ def _survey(controller: Controller | None, replicas: Collection[Candidate], buck
     if controller is None:
         return LostCloud(Losses(()), Backups((), ()), buckets)
     losses = controller.send(CheckForLosses(), typed=True)
-    backups = Backups(controller.send(ListBackups(), typed=True), replicas)
+    backups = Backups(every_record(controller), replicas)
     databases = [each for each in losses.found if each.kind == "database"]
     instances = {each.record.id for each in controller.send(ListDatabases(), typed=True)} if databases else set()
     replaced = {each.id for each in databases if servers.restored_id(each) in instances}

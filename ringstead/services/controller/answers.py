@@ -453,7 +453,7 @@ WRITERS: Final[Writers] = {
     **_all(_backup_work, backups.CreateBackup, backups.VerifyBackup, backups.DeleteBackup),
     backups.ListBackups: _many("backups"),
     backups.ShowBackup: _one("backup"),
-    backups.ShowProtection: _many("sources"),
+    **_all(_many("sources"), backups.ShowProtection, backups.ListBackupSources),
     backups.ScanBackups: lambda scan: {**_many("backups")(scan.found), "problems": list(scan.problems)},
     **_all(server_work, backups.RestoreNewServer, backups.RestoreIntoServer, servers.CloneServer),
     **_all(volume_work, backups.RestoreNewVolume, backups.RestoreIntoVolume),
@@ -497,7 +497,7 @@ WRITERS: Final[Writers] = {
     projects.ClearProject: lambda _: {},
     **_all(asdict, projects.ShowQuota, projects.SetQuota, projects.ShowNetworkQuota, projects.SetNetworkQuota),
     projects.ShowStatistics: statistics,
-    projects.ShowUsage: lambda found: {"projects": found.totals()},
+    projects.ShowUsage: lambda found: {"projects": found.claimed_totals(), "backups": dict(found.backup_gib_hours)},
     **_all(awaited_task, tasks.WaitForTask, tasks.RunTask, tasks.DropTask),
     tasks.ListTasks: _many("tasks", task),
 }

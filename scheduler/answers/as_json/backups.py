@@ -33,6 +33,23 @@ class BackupListJson(TypedDict):
     backups: list[BackupJson]
 
 
+class BackupSourceJson(TypedDict):
+    """A server or volume that has backups."""
+
+    kind: str
+    id: str
+    name: str
+    project: str
+    count: int
+    oldest_s: float
+    newest_s: float
+    stored_bytes: int | None
+
+
+class BackupSourceListJson(TypedDict):
+    sources: list[BackupSourceJson]
+
+
 class BackupWorkJson(TypedDict):
     backup: BackupJson
     task: int
@@ -55,6 +72,7 @@ class BackupStatusJson(TypedDict):
     age_s: float | None
     tested_s: float
     problem: str
+    stored_bytes: NotRequired[int | None]
 
 
 class BackupStatusListJson(TypedDict):
@@ -70,6 +88,7 @@ class ScheduleJson(TypedDict):
     lock_s: int
     test_every_s: int
     keep_last: int
+    keep_hourly: NotRequired[int]
     keep_daily: int
     keep_weekly: int
     keep_monthly: int

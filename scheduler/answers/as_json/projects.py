@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class OwnedJson(TypedDict):
@@ -24,3 +24,5 @@ class NetworkQuotaJson(TypedDict):
 
 class UsageJson(TypedDict):
     projects: dict[str, dict[str, float]]
+    backups: NotRequired[dict[str, float]]
+    """GiB-hours by project."""

@@ -4,7 +4,8 @@ Problem: a backup takes hours, and its server must be stoppable, movable and res
 blocks must never run beside a backup that is about to use them.
 
 Idea: these tasks have a subject of their own for each source (`queue_of`). They run one after the other, and the server is
-not busy. A task names the backup that it reads in its data, and such a backup cannot be deleted.
+not busy. A task names the backup that it reads in its data, and such a backup cannot be deleted. So tasks that only read
+need not hold up the next backup, and have a second subject (`check_queue_of`).
 """
 
 from __future__ import annotations
@@ -13,14 +14,16 @@ from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, bindparam, select
 
 from scheduler.backups import policy
 from scheduler.backups.repository import BackupStore, Repository
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
+from scheduler.lifecycle.backups import usage
 from scheduler.pools.storage_choice import saved_type
 from scheduler.records import store
+from scheduler.records.tables import TASK_BACKUP, TASKS
 from scheduler.records.types import (
     ServerRecord,
     ServerState,
@@ -32,7 +35,8 @@ from scheduler.records.types import (
 )
 from scheduler.records.volume.backups import BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.tasks.task_data.backups import NewBackupData, PruneData, VerifyData
-from scheduler.tasks.task_data.common import ScratchData, Uses
+from scheduler.tasks.task_data.common import ScratchData
+from scheduler.tasks.tasks import BACKUP_QUEUES
 from scheduler.tasks.tools import Tools
 from scheduler.transactions import references
 from scheduler.transactions.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
@@ -45,11 +49,24 @@ LOCK_DAYS_MAX: Final = 3660
 COMPLETE: Final = (BackupState.AVAILABLE, BackupState.DAMAGED)
 _WITH_DISKS: Final = (ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED,
                       VolumeState.AVAILABLE, VolumeState.IN_USE)  # fmt: skip
+_USER: Final = (
+    select(TASKS.c.id).where(TASKS.c.state == TaskState.OPEN.value, bindparam("backup_id") == TASK_BACKUP).limit(1)
+)
 
 
 def queue_of(source_id: str) -> str:
-    """The subject of the tasks on a source's backups."""
-    return f"backups-{source_id}"
+    """The subject of the tasks that make and delete a source's backups."""
+    return f"{BACKUP_QUEUES}{source_id}"
+
+
+def check_queue_of(source_id: str) -> str:
+    """The subject of the tasks that verify and test a source's backups."""
+    return queue_of(f"check-{source_id}")
+
+
+def source_of_queue(subject: str) -> str:
+    """Return the id of the server or volume in either of these subjects. Any other subject is returned as it is."""
+    return subject.removeprefix(check_queue_of("")).removeprefix(BACKUP_QUEUES)
 
 
 def snapshot_id(backup_id: str, disk_index: int) -> str:
@@ -93,16 +110,21 @@ def create_backup(
     schedule_id: str = "",
     id_: str = "",
     snapshot: SnapshotRecord | None = None,
+    freeze: bool = True,
+    routine: bool = False,
+    is_short: bool = False,
 ) -> tuple[BackupRecord, TaskRecord]:
     """Record a new backup of a server or volume, and submit its task.
 
     Without a name it is called after its source and the time. With `snapshot`, which is one of the volume's, it has
-    that content and date. Raises WrongStateForThis, NameTaken, RequestError.
+    that content and date. The last three arguments are those of `NewBackupData`.
+    Raises WrongStateForThis, NameTaken, RequestError, QuotaExceeded.
     """
     kind = SourceKind.SERVER if isinstance(source, ServerRecord) else SourceKind.VOLUME
     if not has_disks(source):
         raise WrongStateForThis(f"{kind.value} {source.name} is {source.state.value}: there is nothing to back up")
     check_lock(lock_s)
+    usage.check_quota(transaction.connection, source.project)
     called = check_name("backup", name) if name else f"{source.name[:38]}-{_time(transaction.now_s):%Y%m%d-%H%M%S}"
     backup = BackupRecord(
         id_ or transaction.new_id(),
@@ -116,7 +138,8 @@ def create_backup(
         schedule_id,
     )
     backup = backup if name else with_free_name(transaction.connection, backup)
-    task_kind, data = "backup", NewBackupData(backup=backup.id, lock_s=lock_s, full=full)
+    task_kind = "backup"
+    data = NewBackupData(backup=backup.id, lock_s=lock_s, full=full, freeze=freeze, routine=routine, is_short=is_short)
     if snapshot is not None:
         assert isinstance(source, VolumeRecord)
         assert snapshot.volume_id == source.id
@@ -159,9 +182,8 @@ def verify_backup(
     running = store.all_of(transaction.connection, TaskRecord, state=TaskState.OPEN, project=backup.project)
     if restore and sum(task.kind == kind for task in running) >= TESTS_MAX:
         raise Busy(f"project {backup.project} runs {TESTS_MAX} test restores already; wait for one to end")
-    return backup, transaction.submit(
-        kind, queue_of(backup.source_id), backup.project, **VerifyData(backup=backup.id, scratch=transaction.new_id())
-    )
+    data = VerifyData(backup=backup.id, scratch=transaction.new_id())
+    return backup, transaction.submit(kind, check_queue_of(backup.source_id), backup.project, **data)
 
 
 def delete_backup(transaction: TransactionContext, name: str, project: str) -> tuple[BackupRecord, TaskRecord]:
@@ -177,18 +199,15 @@ def delete_backup(transaction: TransactionContext, name: str, project: str) -> t
 def mark_for_deletion(connection: Connection, backup: BackupRecord) -> bool:
     """Mark a backup as being deleted. Return False, and change nothing, if a task needs it."""
     store.find(connection, BackupRecord, backup.id, lock=True)
-    if any(
-        Uses.of(task.data).backup == backup.id for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)
-    ):
+    if connection.scalar(_USER, {"backup_id": backup.id}) is not None:
         return False
     return store.change(connection, BackupRecord, backup.id, state=BackupState.DELETING)
 
 
-def prune(transaction: TransactionContext, backup: BackupRecord) -> TaskRecord:
+def prune(transaction: TransactionContext, backup: BackupRecord, *, routine: bool = False) -> TaskRecord:
     """Have all backups of this one's source removed that are marked for deletion."""
-    return transaction.submit(
-        "backup-prune", queue_of(backup.source_id), backup.project, **PruneData(source=backup.source_id)
-    )
+    data = PruneData(source=backup.source_id, routine=routine)
+    return transaction.submit("backup-prune", queue_of(backup.source_id), backup.project, **data)
 
 
 def _time(time_s: float) -> datetime:

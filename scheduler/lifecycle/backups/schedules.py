@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Final
 
@@ -14,7 +16,7 @@ from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.records.volume.backups import ScheduleRecord
 from scheduler.transactions import references
-from scheduler.transactions.database_parts import instance_of
+from scheduler.transactions.database_parts import all_parts
 from scheduler.transactions.new_records import add_record
 from scheduler.transactions.operations import TransactionContext, check_name
 
@@ -43,6 +45,7 @@ class ScheduleSettings:
     lock_s: int | None = None
     test_every_s: int | None = None
     paused: bool | None = None
+    keep_hourly: int | None = None
 
 
 def create_schedule(
@@ -92,23 +95,43 @@ def check_schedule(schedule: ScheduleRecord) -> None:
             )
     if not 0 <= schedule.at_s < DAY_S:
         raise RequestError("the time of day is outside 00:00..23:59")
-    counts = (schedule.keep_last, schedule.keep_daily, schedule.keep_weekly, schedule.keep_monthly)
+    counts = (
+        schedule.keep_last,
+        schedule.keep_hourly,
+        schedule.keep_daily,
+        schedule.keep_weekly,
+        schedule.keep_monthly,
+    )
     if schedule.keep_last < 1 or not all(0 <= count <= KEEP_MAX for count in counts):
         raise RequestError(f"a schedule keeps at least the last backup, and 0..{KEEP_MAX} by each rule")
     check_lock(schedule.lock_s)
 
 
 def sources_of(connection: Connection, schedule: ScheduleRecord) -> list[Source]:
-    """Return the servers and volumes that a schedule covers.
+    """Return the servers and volumes that a schedule covers."""
+    servers = store.all_of(connection, ServerRecord, project=schedule.project)
+    return sources_by_schedule(connection, [schedule], servers)[schedule.id]
+
+
+def sources_by_schedule(
+    connection: Connection, schedules: Sequence[ScheduleRecord], servers: Iterable[ServerRecord]
+) -> dict[str, list[Source]]:
+    """Return what each schedule covers, by its id: those of `servers`, and then volumes, each sorted by name.
 
     Tags do not match the servers of database instances, which have backups of their own.
     """
-    servers = store.all_of(connection, ServerRecord, project=schedule.project)
-    tagged = {
-        each.id for each in servers if set(each.tags) & set(schedule.tags) and not instance_of(connection, each.id)
-    }
-    volumes = store.all_of(connection, VolumeRecord, project=schedule.project)
-    return [
-        *(each for each in servers if each.id in schedule.servers or each.id in tagged),
-        *(each for each in volumes if each.id in schedule.volumes),
-    ]
+    part_ids = {part.id for part in all_parts(connection)} if any(each.tags for each in schedules) else set()
+    tagged: dict[tuple[str, str], list[str]] = defaultdict(list)
+    sources: dict[str, Source] = {}
+    for server in servers:
+        sources[server.id] = server
+        for tag in () if server.id in part_ids else server.tags:
+            tagged[server.project, tag].append(server.id)
+    volume_ids = {key for each in schedules for key in each.volumes}
+    sources |= {each.id: each for each in store.find_all(connection, VolumeRecord, volume_ids)}
+    found = {}
+    for schedule in schedules:
+        ids = {*schedule.servers, *schedule.volumes}.union(*(tagged[schedule.project, tag] for tag in schedule.tags))
+        own = (sources[key] for key in ids if key in sources and sources[key].project == schedule.project)
+        found[schedule.id] = sorted(own, key=lambda each: (isinstance(each, VolumeRecord), each.name))
+    return found

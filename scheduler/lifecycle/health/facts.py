@@ -9,13 +9,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, case, func, select
+from sqlalchemy import Connection, func, select
 
 from scheduler.backups import policy
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import HostFacts
+from scheduler.lifecycle.backups import latest, usage
 from scheduler.lifecycle.failover.history import Failover, failovers
 from scheduler.lifecycle.held_operations import held_count
 from scheduler.lifecycle.observed.recorded import Records, read_records
@@ -29,7 +30,7 @@ from scheduler.records.caches.server_cache import ServerCache
 from scheduler.records.infrastructure.host_failures import HostFailuresRecord
 from scheduler.records.network.balancers import BalancerRecord
 from scheduler.records.network.networks import PortRecord, RouterRecord
-from scheduler.records.tables import BACKUPS, TASKS
+from scheduler.records.tables import BACKUPS, SERVERS, TASKS, VOLUMES
 from scheduler.records.types import ImageRecord, ServerRecord, ServerState, TaskState, VolumeRecord
 from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.tasks.tools import Tools
@@ -71,6 +72,8 @@ class OtherRecords:
     """The names of the images whose data is not in the object store."""
     parts: Mapping[str, DatabasePart] = field(default_factory=dict)
     """The parts of database instances, by their ids."""
+    over_backup_quota: Mapping[str, str] = field(default_factory=dict)
+    """By project, the words of `backup status` if its backups have used up their quota."""
 
 
 @dataclass(frozen=True)
@@ -147,7 +150,9 @@ async def backup_problems(tools: Tools, facts: CloudFacts) -> list[tuple[ServerR
     for source, covering in _suspects(facts):
         if len(found) >= SUBJECTS_MAX:
             found.append((source, ""))
-        elif text := policy.problem(covering, await tools.database.read_cached(_backups_of, source.id), facts.now_s):
+            continue
+        backups = await tools.database.read_cached(_backups_of, source.id, facts.now_s // 60 * 60)
+        if text := _quota_problem(facts, source, covering) or policy.problem(covering, backups, facts.now_s):
             found.append((source, text))
     return found
 
@@ -158,16 +163,21 @@ def _suspects(facts: CloudFacts) -> Iterator[tuple[ServerRecord | VolumeRecord, 
         for key in (*schedule.servers, *schedule.volumes, *schedule.tags):
             by_key.setdefault((schedule.project, key), []).append(schedule)
     for source in facts.records.servers + facts.records.volumes:
-        if summary := facts.other.backups.get(source.id):
-            keys = (source.id, *source.tags) if isinstance(source, ServerRecord) else (source.id,)
-            covering = [schedule for key in keys for schedule in by_key.get((source.project, key), ())]
-            is_late = summary.good_s and any(facts.now_s - summary.good_s > 2 * each.every_s for each in covering)
-            if summary.has_failed or is_late:
-                yield source, covering
+        keys = (source.id, *source.tags) if isinstance(source, ServerRecord) else (source.id,)
+        covering = [schedule for key in keys for schedule in by_key.get((source.project, key), ())]
+        summary = facts.other.backups.get(source.id, BackupSummary(0.0, has_failed=False))
+        is_late = summary.good_s and any(facts.now_s - summary.good_s > 2 * each.every_s for each in covering)
+        if summary.has_failed or is_late or _quota_problem(facts, source, covering):
+            yield source, covering
 
 
-def _backups_of(connection: Connection, source_id: str) -> list[BackupRecord]:
-    return store.all_of(connection, BackupRecord, source_id=source_id)
+def _quota_problem(facts: CloudFacts, source: ServerRecord | VolumeRecord, covering: Sequence[ScheduleRecord]) -> str:
+    is_scheduled = covering and source.id not in facts.other.parts
+    return facts.other.over_backup_quota.get(source.project, "") if is_scheduled else ""
+
+
+def _backups_of(connection: Connection, source_id: str, now_s: float) -> list[BackupRecord]:
+    return latest.telling_backups(connection, {source_id}, now_s).get(source_id, [])
 
 
 def _read_other(connection: Connection) -> OtherRecords:
@@ -196,23 +206,23 @@ def _read_other(connection: Connection) -> OtherRecords:
         frozenset(server_id for server_id, latest_s in databases if latest_s),
         lost_images=[displayed(each) for each in store.all_of(connection, ImageRecord, fault=MISSING)],
         parts={each.id: each for each in all_parts(connection)},
+        over_backup_quota=usage.quota_problems(connection),
     )
 
 
 def _backup_summaries(connection: Connection) -> dict[str, BackupSummary]:
-    def newest(column: ColumnElement[Any], where: ColumnElement[bool]) -> ColumnElement[Any]:
-        return func.max(case((where, column), else_=0.0))
-
+    """Sum up the backups of the servers and volumes that exist. Each query follows an index."""
     columns = BACKUPS.c
-    is_good, has_passed = columns.state == BackupState.AVAILABLE.value, columns.test_fault == ""
-    ended = [state.value for state in (BackupState.AVAILABLE, BackupState.DAMAGED, BackupState.FAILED)]
-    query = select(
-        columns.source_id,
-        *(newest(columns.created_s, where) for where in (is_good, ~is_good)),
-        *(newest(columns.tested_s, where) for where in (has_passed, ~has_passed)),
-    )
-    rows = connection.execute(query.where(columns.state.in_(ended)).group_by(columns.source_id))
-    return {
-        key: BackupSummary(good_s, bad_s > good_s or failed_s > passed_s)
-        for key, good_s, bad_s, passed_s, failed_s in rows
-    }
+    good_s: dict[str, float] = {}
+    for table in (SERVERS, VOLUMES):
+        is_good = (columns.state == BackupState.AVAILABLE.value) & (columns.source_id == table.c.id)
+        newest = select(func.max(columns.created_s)).where(is_good).scalar_subquery()
+        good_s |= {key: time_s for key, time_s in connection.execute(select(table.c.id, newest)) if time_s is not None}
+    bad = connection.execute(select(columns.source_id, columns.created_s).where(columns.state.in_(latest.BAD)))
+    failed = {key for key, time_s in bad if time_s > good_s.get(key, 0.0)}
+    tests = select(columns.source_id, columns.state, columns.test_fault).where(columns.tested_s > 0)
+    ended = (BackupState.AVAILABLE.value, *latest.BAD)
+    rows = connection.execute(tests.order_by(columns.tested_s))
+    last_faults = {key: fault for key, state, fault in rows if state in ended}
+    failed.update(key for key, fault in last_faults.items() if fault)
+    return {key: BackupSummary(good_s.get(key, 0.0), key in failed) for key in {*good_s, *failed}}

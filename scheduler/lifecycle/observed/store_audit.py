@@ -15,20 +15,25 @@ from functools import partial
 from typing import Final, Protocol, runtime_checkable
 
 import structlog
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.records import store
 from scheduler.records.compute.templates import data_images
+from scheduler.records.tables import BACKUPS
 from scheduler.records.types import ImageRecord, ImageState
 from scheduler.records.volume.backups import BackupRecord, BackupState
+from scheduler.sql import statements
 from scheduler.tasks.tools import Tools
 
 log = structlog.get_logger("scheduler.audit")
 
 AUDIT_S: Final = 300.0
+BACKUPS_PER_S: Final = 30
+"""With more than 9,000 backups, the audit runs less often."""
 RETRY_S: Final = 5.0
 MISSING: Final = "its data is not in the object store"
+_AVAILABLE: Final = select(BACKUPS.c.source_id, BACKUPS.c.id).where(BACKUPS.c.state == BackupState.AVAILABLE.value)
 
 
 @runtime_checkable
@@ -41,23 +46,28 @@ class SearchableImages(Protocol):
 class StoreAudit:
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
+        self._backup_count = 0
         self.backups_checked = False
         """Until then, records may show backups that are gone, and retention must wait."""
 
     async def run(self) -> None:
         await self._tools.jobs.repeat("store-audit", self._run_once, AUDIT_S, retry_s=RETRY_S)
 
-    async def _run_once(self) -> None:
+    async def _run_once(self) -> float:
         await self.check_backups()
         await self.check_images()
+        return max(AUDIT_S, self._backup_count / BACKUPS_PER_S)
 
     async def check_backups(self) -> None:
         """An available backup without a manifest becomes damaged. Raises HypervisorError."""
         objects, transact = self._tools.backups, self._tools.database.transact
-        backups = await transact(lambda c: store.all_of(c, BackupRecord, state=BackupState.AVAILABLE))
-        if objects is not None and backups:
+        recorded = await transact(lambda c: statements.stored_rows(c, _AVAILABLE, {}))
+        self._backup_count = len(recorded)
+        if objects is not None and recorded:
             listed = set(await stored_backups(objects))
-            for backup in (each for each in backups if (each.source_id, each.id) not in listed):
+            unlisted = [backup_id for source_id, backup_id in recorded if (source_id, backup_id) not in listed]
+            backups = await transact(lambda c: store.find_all(c, BackupRecord, unlisted))
+            for backup in (each for each in backups if each.state is BackupState.AVAILABLE):
                 if not await Repository(objects, backup.source_id).has_manifest(backup.id):
                     await transact(partial(_mark_backup, backup))
         self.backups_checked = True

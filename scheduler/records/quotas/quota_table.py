@@ -34,6 +34,13 @@ RECORD_BYTES: Final = Quota(
     help="Size of the project's records in the controller's database, such as 1G.",
 )
 """`scheduler.transactions.size_guard` checks it. The default holds 5,000 servers with 16 KiB of user data each."""
-OF_RECORDS: Final = COUNTED | {RECORD_BYTES.name: RECORD_BYTES}
+BACKUP_BYTES: Final = Quota(
+    "backup_bytes",
+    unit_bytes=1,
+    label="backups",
+    help="What the backups of servers and volumes take in the object store, such as 5T.",
+)
+"""`scheduler.lifecycle.backups.usage` checks it."""
+OF_RECORDS: Final = COUNTED | {RECORD_BYTES.name: RECORD_BYTES, BACKUP_BYTES.name: BACKUP_BYTES}
 """The quotas that `SetNetworkQuota` sets."""
 QUOTAS: Final = (*CLAIMED, *OF_RECORDS.values())

@@ -100,6 +100,16 @@ class BackupUsageRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupSampleRecord:
+    """What all backups of the project `owner` took in the store from `start_s` on. It outlives the project."""
+
+    id: str
+    owner: str
+    start_s: float
+    stored_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
 class ScheduleRecord:
     """What is backed up how often, and for how long it is kept.
 
@@ -124,6 +134,7 @@ class ScheduleRecord:
     lock_s: int = 0
     test_every_s: int = 7 * 86400
     paused: bool = False
+    keep_hourly: int = 0
 
 
 __getattr__ = renamed_in(__name__)

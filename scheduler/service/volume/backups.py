@@ -14,13 +14,13 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.answers.servers import ServerWork
-from scheduler.answers.storage import BackupWork, Protection, Scan, ScheduleDetails, VolumeWork
+from scheduler.answers.storage import BackupSource, BackupWork, Protection, Scan, ScheduleDetails, VolumeWork
 from scheduler.backups import policy
 from scheduler.backups.manifest import Damaged, Manifest
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import RequestError, SchedulerError
-from scheduler.lifecycle.backups import operations, planner, recovery, restores, schedules
+from scheduler.lifecycle.backups import latest, operations, planner, recovery, restores, schedules, usage
 from scheduler.lifecycle.backups.description import RestoredServer
 from scheduler.lifecycle.backups.lazy_restores import check_can_start_now
 from scheduler.lifecycle.backups.operations import Source
@@ -29,13 +29,14 @@ from scheduler.networks.operations.hosts import check_unmanaged
 from scheduler.records import store
 from scheduler.records.applications.databases import DatabaseRecord, RepositoryRecord
 from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord, VolumeState
-from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
+from scheduler.records.volume.backups import BackupRecord, BackupState, BackupUsageRecord, ScheduleRecord, SourceKind
 from scheduler.requests.backups import (
     CreateBackup,
     CreateSchedule,
     DeleteBackup,
     DeleteSchedule,
     ListBackups,
+    ListBackupSources,
     ListSchedules,
     RecoverBackup,
     RestoreIntoServer,
@@ -53,9 +54,10 @@ from scheduler.service.repeats import placed, repeatable, task_id_of
 from scheduler.service.server_details import server_details
 from scheduler.service.service import Context, handles
 from scheduler.service.tasks import await_claim
+from scheduler.service.volume import backup_lists
 from scheduler.service.volume.volumes import created_volume, volume_details
 from scheduler.transactions import references
-from scheduler.transactions.operations import TransactionContext, check_zone
+from scheduler.transactions.operations import TransactionContext, WrongStateForThis, check_zone
 
 MANIFEST_S_MAX: Final = 2.0
 """A store that does not answer must not hold up `backup show`."""
@@ -99,17 +101,19 @@ async def create_backup(request: CreateBackup, context: Context) -> BackupWork:
 
 @handles(ListBackups)
 async def list_backups(request: ListBackups, context: Context) -> tuple[BackupRecord, ...]:
-    def read(connection: Connection) -> list[BackupRecord]:
-        servers = store.all_of(connection, ServerRecord, name=request.source) if request.source else ()
-        ids = {request.source, *(each.id for each in servers)}
-        return [
-            each
-            for each in store.filtered(connection, BackupRecord, project=request.project, source_id=request.source_id)
-            if each.state is not BackupState.DELETED
-            and (request.source in ("", each.source_name) or each.source_id in ids)
-        ]
+    if request.newest < 0:
+        raise RequestError("the number of backups to list can't be negative")
+    wanted = backup_lists.Filter(request.project, request.source, request.source_id)
+    before = (request.before_s, request.before_id) if request.before_id else None
+    return context.visible(
+        "backup", await context.read(lambda c: backup_lists.backups(c, wanted, request.newest, before))
+    )
 
-    return context.visible("backup", sorted(await context.read(read), key=lambda each: each.created_s))
+
+@handles(ListBackupSources)
+async def list_backup_sources(request: ListBackupSources, context: Context) -> tuple[BackupSource, ...]:
+    wanted = backup_lists.Filter(request.project, request.source, request.source_id)
+    return context.visible("backup", await context.read(lambda c: backup_lists.sources(c, wanted)))
 
 
 @handles(ShowBackup)
@@ -150,6 +154,9 @@ async def scan_backups(request: ScanBackups, context: Context) -> Scan:
     async def record(backup: BackupRecord) -> BackupRecord:
         backup = await context.read(lambda c: operations.with_free_name(c, backup))
         await context.controller.request(lambda transaction: store.add(transaction.connection, backup))
+        await context.controller.request(
+            lambda transaction: usage.count_again(transaction.connection, backup.source_id)
+        )
         return backup
 
     censuses: dict[str, Callable[[Manifest], Awaitable[int]]] = {}
@@ -179,9 +186,12 @@ async def scan_backups(request: ScanBackups, context: Context) -> Scan:
 async def recover_backup(request: RecoverBackup, context: Context) -> BackupWork:
     wanted, repository = request.backup, operations.repository_of(context.tools, request.backup)
     stored = await repository.read_manifest(wanted.id) if await repository.has_manifest(wanted.id) else None
-    backup, task = await context.request(
-        lambda transaction: recovery.begin_recovery(transaction, wanted, request.bucket, stored, request.allow_unsigned)
-    )
+
+    def begin(transaction: TransactionContext) -> tuple[BackupRecord, TaskRecord | None]:
+        usage.count_again(transaction.connection, wanted.source_id)
+        return recovery.begin_recovery(transaction, wanted, request.bucket, stored, request.allow_unsigned)
+
+    backup, task = await context.request(begin)
     return BackupWork(backup, task.id if task else 0)
 
 
@@ -189,13 +199,18 @@ async def recover_backup(request: RecoverBackup, context: Context) -> BackupWork
 async def show_protection(request: ShowProtection, context: Context) -> tuple[Protection, ...]:
     def read(connection: Connection) -> tuple[Protection, ...]:
         where, now_s = _of(request.project), context.tools.now_s()
-        backups = planner.by_source(store.all_of(connection, BackupRecord, **where))
+        servers = store.all_of(connection, ServerRecord, **where)
+        active = store.all_of(connection, ScheduleRecord, paused=False, **where)
+        covered = schedules.sources_by_schedule(connection, active, servers)
         covering: dict[str, list[ScheduleRecord]] = {}
-        for schedule in store.all_of(connection, ScheduleRecord, paused=False, **where):
-            for source in schedules.sources_of(connection, schedule):
+        for schedule in active:
+            for source in covered[schedule.id]:
                 covering.setdefault(source.id, []).append(schedule)
         volumes = context.visible("volume", store.all_of(connection, VolumeRecord, **where))
-        sources: list[Source] = [*context.visible("server", store.all_of(connection, ServerRecord, **where))]
+        sources: list[Source] = [*context.visible("server", servers)]
+        backups = latest.telling_backups(connection, {each.id for each in (*sources, *volumes)}, now_s)
+        sizes = {each.id: each.stored_bytes for each in store.all_of(connection, BackupUsageRecord, **where)}
+        over_quota = usage.quota_problems(connection)
         sources += [
             each
             for each in volumes
@@ -211,7 +226,10 @@ async def show_protection(request: ShowProtection, context: Context) -> tuple[Pr
             if source.id in with_data:
                 found.append(_database_protection(connection, source, with_data[source.id], now_s))
             elif source.id not in part_ids:
-                found.append(_protection(source, covering.get(source.id, []), backups.get(source.id, []), now_s))
+                protection = _protection(source, covering.get(source.id, []), backups.get(source.id, []), now_s)
+                quota_problem = over_quota.get(source.project, "") if source.id in covering else ""
+                problem = quota_problem or protection.problem
+                found.append(replace(protection, problem=problem, stored_bytes=sizes.get(source.id)))
         return tuple(found)
 
     return await context.read(read)
@@ -369,35 +387,61 @@ async def restore_into_volume(request: RestoreIntoVolume, context: Context) -> V
 
 
 def _details(transaction: TransactionContext, schedule: ScheduleRecord) -> ScheduleDetails:
-    names = tuple(source.name for source in schedules.sources_of(transaction.connection, schedule))
-    return ScheduleDetails(schedule, names, policy.interval_start_s(schedule, transaction.now_s) + schedule.every_s)
+    return _details_of(schedule, schedules.sources_of(transaction.connection, schedule), transaction.now_s)
+
+
+def _details_of(schedule: ScheduleRecord, sources: list[Source], now_s: float) -> ScheduleDetails:
+    names = tuple(source.name for source in sources)
+    return ScheduleDetails(schedule, names, policy.interval_start_s(schedule, now_s) + schedule.every_s)
+
+
+async def _change_schedule(
+    context: Context, change: Callable[[TransactionContext], ScheduleDetails]
+) -> ScheduleDetails:
+    details = await context.controller.request(change)
+    context.controller.backup_planner.reread_schedules()
+    return details
+
+
+def _check_hourly(context: Context, settings: schedules.ScheduleSettings) -> None:
+    """Refuse hourly retention while a controller of release 0.4 can take over. It would delete those backups."""
+    if settings.keep_hourly and not context.tools.has_format_5():
+        raise WrongStateForThis(
+            "hourly backups can be kept only when all nodes run this release; run `ringstead upgrade finish` first"
+        )
 
 
 @handles(CreateSchedule)
 @repeatable(ScheduleRecord, _details)
 async def create_schedule(request: CreateSchedule, context: Context) -> ScheduleDetails:
+    _check_hourly(context, request.settings)
+
     def create(transaction: TransactionContext) -> ScheduleDetails:
         schedule = schedules.create_schedule(
             transaction, request.name, request.project, request.settings, id_=request.id
         )
-        planner.plan(transaction, expire=False)
+        planner.start_first_backups(transaction, schedule)
         return _details(transaction, schedule)
 
-    return await context.controller.request(context.with_free_ids(create))
+    return await _change_schedule(context, context.with_free_ids(create))
 
 
 @handles(SetSchedule)
 async def set_schedule(request: SetSchedule, context: Context) -> ScheduleDetails:
-    return await context.controller.request(
-        lambda d: _details(d, schedules.set_schedule(d, request.name, request.project, request.settings))
+    _check_hourly(context, request.settings)
+    return await _change_schedule(
+        context, lambda d: _details(d, schedules.set_schedule(d, request.name, request.project, request.settings))
     )
 
 
 @handles(ListSchedules)
 async def list_schedules(request: ListSchedules, context: Context) -> tuple[ScheduleDetails, ...]:
     def read(transaction: TransactionContext) -> tuple[ScheduleDetails, ...]:
-        found = store.all_of(transaction.connection, ScheduleRecord, **_of(request.project))
-        return tuple(_details(transaction, each) for each in context.visible("backup-schedule", found))
+        connection, where = transaction.connection, _of(request.project)
+        found = context.visible("backup-schedule", store.all_of(connection, ScheduleRecord, **where))
+        servers = store.all_of(connection, ServerRecord, **where) if found else []
+        covered = schedules.sources_by_schedule(connection, found, servers)
+        return tuple(_details_of(each, covered[each.id], transaction.now_s) for each in found)
 
     return await context.controller.request(read)
 
@@ -409,4 +453,4 @@ async def delete_schedule(request: DeleteSchedule, context: Context) -> Schedule
         store.remove(transaction.connection, ScheduleRecord, schedule.id)
         return _details(transaction, schedule)
 
-    return await context.controller.request(delete)
+    return await _change_schedule(context, delete)

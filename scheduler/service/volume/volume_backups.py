@@ -31,6 +31,7 @@ from scheduler.requests.backups import (
 )
 from scheduler.service.repeats import repeatable
 from scheduler.service.service import Context, handles
+from scheduler.service.volume import backup_lists
 from scheduler.service.volume.volumes import volume_details
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.common import Uses
@@ -137,7 +138,7 @@ async def list_volume_backups(request: ListVolumeBackups, context: Context) -> t
         return tuple(
             VolumeBackup(_readable(context, each), notes.get(each.id) or default_notes(each), each.id in restoring)
             for each in context.visible("backup", found)
-            if each.state is not BackupState.DELETED
+            if backup_lists.is_listed(each)
         )
 
     return await context.read(read)

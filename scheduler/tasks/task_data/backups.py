@@ -17,6 +17,16 @@ class BackupData(TaskData):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
+class Planned(TaskData):
+    """What the planner notes in the tasks that it starts."""
+
+    routine: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """It is one of the many tasks of a frequent schedule, and is soon forgotten."""
+    is_short: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """It is expected to copy little. See `scheduler.lifecycle.backups.slots`."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
 class BackupProgress(TaskData):
     """What the stages of `backup` find out."""
 
@@ -29,7 +39,7 @@ class BackupProgress(TaskData):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class NewBackupData(BackupData, BackupProgress):
+class NewBackupData(BackupData, BackupProgress, Planned):
     """The data of the tasks `backup` and `snapshot-backup`."""
 
     lock_s: int
@@ -56,7 +66,7 @@ class RecoverData(BackupData):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class PruneData(TaskData):
+class PruneData(Planned):
     """The data of the task `backup-prune`."""
 
     source: str

@@ -220,6 +220,21 @@ async def test_the_quota_of_snapshots_counts_those_of_servers_and_those_under_wa
     await cinder("POST", "/snapshots", {"snapshot": {"volume_id": second}})
 
 
+async def test_the_quota_of_backups_is_that_of_bytes_in_the_store(cinder):
+    """A project that has used it up gets 413, and can still delete."""
+    root = Cinder(cinder.api, await cinder.api.user(name="root", admin=True))
+    wanted = {"backup": {"volume_id": await cinder.volume("data")}}
+    backup = (await cinder("POST", "/backups", wanted))["id"]
+    limits = await root("PUT", "/os-quota-sets/demo", {"quota_set": {"backup_gigabytes": 0}})
+    assert (limits["backup_gigabytes"], limits["backups"]) == (0, -1)
+    found = (await cinder("GET", "/limits"))["absolute"]
+    assert (found["maxTotalBackupGigabytes"], found["totalBackupGigabytesUsed"]) == (0, 1)
+    await cinder("POST", "/backups", wanted, 413)
+    await cinder("DELETE", f"/backups/{backup}")
+    await root("DELETE", "/os-quota-sets/demo")
+    await cinder("POST", "/backups", wanted)
+
+
 async def test_a_restore_brings_back_the_metadata(cinder):
     """They replace those of an existing volume, and join those of a request for a new one."""
     source, target = await cinder.volume("source"), (await cinder("POST", "/volumes", {"volume": {"size": 1}}))["id"]

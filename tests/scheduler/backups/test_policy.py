@@ -8,7 +8,18 @@ from datetime import UTC, datetime
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from scheduler.backups.policy import DAY_S, expired, good, interval_start_s, is_due, problem, to_test
+from scheduler.backups.policy import (
+    DAY_S,
+    backup_due_s,
+    expired,
+    freezes,
+    good,
+    interval_start_s,
+    is_due,
+    is_short,
+    problem,
+    to_test,
+)
 from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 
 NEW_YEAR_S = datetime(2025, 1, 1, tzinfo=UTC).timestamp()
@@ -65,3 +76,52 @@ def test_the_backup_that_was_made_last_is_kept_whatever_its_date() -> None:
     schedule, backups = ScheduleRecord("s", "s", "demo", keep_last=1), [made(5), made(6), made(0)]
     order = {each.id: number for number, each in enumerate(backups)}
     assert expired(schedule, backups, NEW_YEAR_S + 7 * DAY_S, order) == [made(5)]
+
+
+def test_minutes_thin_out_to_hours_and_days() -> None:
+    """Pruned after each backup, 50 hours leave the last ones, and the ends of the last hours and days."""
+    schedule = ScheduleRecord("s", "s", "demo", every_s=600, keep_last=2, keep_hourly=3, keep_daily=3)
+    kept: list[BackupRecord] = []
+    for at_s in range(0, 50 * 3600, 600):
+        name = f"{datetime.fromtimestamp(NEW_YEAR_S + at_s, UTC):%d %R}"
+        kept.append(replace(made(0), id=name, created_s=NEW_YEAR_S + at_s))
+        gone = expired(schedule, kept, kept[-1].created_s)
+        kept = [each for each in kept if each not in gone]
+    assert [each.id for each in kept] == ["01 23:50", "02 23:50", "03 00:50", "03 01:40", "03 01:50"]
+
+
+@settings(derandomize=True, max_examples=50, deadline=None)
+@given(st.sets(st.integers(0, 800 * 24), min_size=1, max_size=40))
+def test_periods_are_those_of_the_calendar(hours: set[int]) -> None:
+    """Each rule keeps the last backup of its newest periods, as `strftime` names them."""
+    backups = [replace(made(0), id=str(hour), created_s=NEW_YEAR_S + 3600 * hour) for hour in sorted(hours)]
+    for rule, period in (("hourly", "%F %H"), ("daily", "%F"), ("weekly", "%G%V"), ("monthly", "%Y%m")):
+        schedule = ScheduleRecord("s", "s", "demo", keep_last=1, **{f"keep_{rule}": 20})
+        last = {datetime.fromtimestamp(each.created_s, UTC).strftime(period): each for each in backups}
+        gone = expired(schedule, backups, NEW_YEAR_S + 900 * DAY_S)
+        assert [each for each in backups if each not in gone] == list(last.values())[-20:]
+
+
+def test_a_retry_waits_a_quarter_of_the_interval_and_at_most_15_minutes() -> None:
+    """The next interval does not wait for it."""
+    failed = made(0, BackupState.FAILED)
+    waits_s = [backup_due_s(replace(SCHEDULE, every_s=s), [failed], NEW_YEAR_S) - NEW_YEAR_S for s in (60, 3600, DAY_S)]
+    assert waits_s == [15, 900, 900]
+    late = replace(failed, created_s=NEW_YEAR_S + 55)
+    assert backup_due_s(replace(SCHEDULE, every_s=60), [late], NEW_YEAR_S + 56) == NEW_YEAR_S + 60
+
+
+def test_a_missed_freeze_is_made_up_for() -> None:
+    """The controller was down in the day's last minute."""
+    often, before = replace(SCHEDULE, every_s=60), replace(made(0), created_s=NEW_YEAR_S - 100)
+    assert freezes(often, [before], NEW_YEAR_S + 300)
+    assert not freezes(often, [before, replace(before, created_s=NEW_YEAR_S + 300)], NEW_YEAR_S + 360)
+
+
+def test_backups_that_keep_reading_much_are_long() -> None:
+    """One large backup is not enough: it may have been the first."""
+    often, now_s = replace(SCHEDULE, every_s=60), NEW_YEAR_S + 2 * DAY_S
+    large = [replace(made(day), read_bytes=5 << 30) for day in (0, 1)]
+    found = [is_short(often, backups, now_s) for backups in ([], large[:1], large, [*large, made(2)])]
+    assert found == [False, True, False, True]
+    assert [is_short(SCHEDULE, [made(day)], now_s) for day in (1, 2)] == [False, True]

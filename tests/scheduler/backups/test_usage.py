@@ -2,10 +2,31 @@
 
 from __future__ import annotations
 
-from scheduler.lifecycle.backups import usage
+import itertools
+from unittest.mock import patch
+
+import pytest
+from sqlalchemy import delete
+
+from scheduler.backups.policy import DAY_S
+from scheduler.lifecycle.backups import counting, usage
 from scheduler.records import store
-from scheduler.records.volume.backups import BackupUsageRecord
-from tests.scheduler.lifecycle.world import memory_engine
+from scheduler.records.tables import BACKUP_USAGE, BACKUPS
+from scheduler.records.volume.backups import BackupSampleRecord, BackupUsageRecord
+from scheduler.requests import backups, projects
+from tests.scheduler.lifecycle.world import GIB, memory_engine
+from tests.scheduler.site import Site
+
+
+async def shown_bytes(site: Site) -> list[int | None]:
+    """The figures in the list of sources."""
+    return [each.stored_bytes for each in await site.ask(backups.ListBackupSources())]
+
+
+async def true_bytes(site: Site) -> int:
+    """The sum of all objects of backups."""
+    found = await site.objects.sizes("")
+    return sum(size_bytes for name, size_bytes in found.items() if not name.startswith("keys/"))
 
 
 def test_a_figure_follows_what_is_added_and_freed() -> None:
@@ -18,3 +39,82 @@ def test_a_figure_follows_what_is_added_and_freed() -> None:
         assert found == [700, 1000, 600, 0]
         usage.set_stored(connection, "web", "demo", 1 << 40)
         assert store.get(connection, BackupUsageRecord, "web").stored_bytes == 1 << 40
+
+
+@pytest.mark.slow
+async def test_the_figure_is_that_of_the_store(site: Site) -> None:
+    """That holds after backups and a deletion, and once counted also for an earlier release's backups and after a scan."""
+    await site.volume("data")
+    await site.backup("first", volume="data")
+    site.write("data", 0)
+    await site.backup("second", volume="data")
+    await site.do(backups.DeleteBackup("first", "demo"))
+    assert await shown_bytes(site) == [await true_bytes(site)]
+    with site.engine.begin() as connection:
+        connection.execute(delete(BACKUP_USAGE))
+    assert await shown_bytes(site) == [None]
+    await counting.count_sources(site.tools)
+    assert await shown_bytes(site) == [await true_bytes(site)]
+
+    (figure,) = site.records(BackupUsageRecord)
+    with site.engine.begin() as connection:
+        connection.execute(delete(BACKUPS))
+        usage.set_stored(connection, figure.id, "demo", 1)
+    await site.ask(backups.ScanBackups())
+    await counting.count_sources(site.tools)
+    assert await shown_bytes(site) == [await true_bytes(site)]
+
+    await site.do(backups.DeleteBackup("second", "demo"))
+    await counting.count_sources(site.tools)
+    assert site.records(BackupUsageRecord) == []
+
+
+@pytest.mark.slow
+async def test_a_count_beside_a_backup_is_repeated(site: Site) -> None:
+    """It would lack the bytes that the backup has added meanwhile. An undisturbed one lasts for a week."""
+    await site.volume("data")
+    await site.backup("first", volume="data")
+    sizes = site.objects.sizes
+
+    async def disturbed(prefix: str) -> dict[str, int]:
+        found = await sizes(prefix)
+        if prefix.startswith("manifests/"):
+            site.write("data", 0)
+            await site.do(backups.CreateBackup("", "demo", "", "data"))
+        return found
+
+    with patch.object(site.objects, "sizes", disturbed):
+        await counting.count_sources(site.tools)
+    assert (await shown_bytes(site), site.records(BackupUsageRecord)[0].counted_s) == ([await true_bytes(site)], 0)
+    counted_s = []
+    for days in (0, 6, 2):
+        site.ahead_s += days * DAY_S
+        await counting.count_sources(site.tools)
+        counted_s.append(site.records(BackupUsageRecord)[0].counted_s)
+    assert 0 < counted_s[0] == counted_s[1] < counted_s[2]
+
+
+@pytest.mark.slow
+async def test_backups_are_in_the_usage_report(site: Site) -> None:
+    """Also for a project that has nothing else."""
+    start_s = site.tools.now_s()
+    with site.engine.begin() as connection:
+        usage.set_stored(connection, "gone", "shop", 3 * GIB)
+        counting.sample(connection, start_s, site.tools.new_id)
+    site.ahead_s += DAY_S
+    report = await site.ask(projects.ShowUsage(start_s, start_s + 7200))
+    assert report.totals() == {"shop": {"backup_gib_hours": pytest.approx(6)}}
+    assert (await site.ask(projects.ShowUsage(start_s, start_s + 7200, "demo"))).totals() == {}
+
+
+def test_a_sample_holds_until_the_next() -> None:
+    """Changes count by the hour, an outage leaves no gap, and periods in a row add up."""
+    ids = map(str, itertools.count())
+    with memory_engine().begin() as connection:
+        for hour, size_gib in ((1, 2), (1.5, 9), (2, 4), (3, 4), (10, 1), (10.5, 0)):
+            usage.set_stored(connection, "web", "demo", size_gib * GIB)
+            counting.sample(connection, hour * 3600, ids.__next__)
+        assert store.count_of(connection, BackupSampleRecord) == 4
+        periods = ((0, 24), (0, 5), (5, 24), (11, 24), (5, 4))
+        found = [counting.gib_hours(connection, start * 3600, end * 3600) for start, end in periods]
+        assert found == [{"demo": 34.5}, {"demo": 14}, {"demo": 20.5}, {}, {}]

@@ -19,7 +19,17 @@ from scheduler.transactions import quotas
 DECLARED = [kind.stored for kind in KINDS if kind.stored]
 COUNTED = [each for each in DECLARED if each.part_of or each.project in METADATA.tables[each.table].c]
 NOT_OF_PROJECTS = {
-    *("aggregates", "flavors", "hosts", "pools", "pool_templates", "srs", "volume_types", "qos_specs"),
+    *(
+        "aggregates",
+        "backup_samples",
+        "flavors",
+        "hosts",
+        "pools",
+        "pool_templates",
+        "srs",
+        "volume_types",
+        "qos_specs",
+    ),
     *("machines", "machine_ports", "machine_chassis", "machine_installers", "host_bmcs", "host_failures"),
     *("guest_services", "reported_zones", "volume_type_limits", "network_quotas"),
     *("database_leases", "alarm_leases", "attempts", "alarm_cursors", "deleted_images"),

@@ -14,11 +14,11 @@ Path = tuple[str, ...]
 
 REFERENCES = {
     "server": "server near same_host_as different_host_from server_id vm subject ListBackups.source ScheduleSettings.servers"
-    " SummarizeServers.id ListBackups.source_id",
+    " SummarizeServers.id ListBackups.source_id ListBackupSources.source ListBackupSources.source_id",
     "volume": "volume volumes boot_volume source AdoptVolume.disk",
     "snapshot": "snapshot SetVolumeSnapshot.name ResetVolumeSnapshot.name",
     "image": "image drivers_iso",
-    "backup": "backup",
+    "backup": "ListBackups.before_id backup",
     "template": "template",
     "network": "network external pool_network ListPorts.network_id CreateDatabase.allowed UpdateDatabase.allowed",
     "router": "ListFloatingIps.router_id InterfaceDraft.router",

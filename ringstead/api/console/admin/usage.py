@@ -63,7 +63,7 @@ async def usage(visit: Visit) -> Page:
         empty="Nothing was stored or requested.",
     )
     servers = Table(
-        [one for one in lines if one.server_hours or one.volume_gib_hours],
+        [one for one in lines if one.server_hours or one.volume_gib_hours or one.backup_gib_hours],
         {
             "Project": lambda one: one.project,
             "Server hours": lambda one: one.server_hours,
@@ -71,6 +71,7 @@ async def usage(visit: Visit) -> Page:
             "Memory GiB-hours": lambda one: one.memory_gib_hours,
             "Disk GiB-hours": lambda one: one.disk_gib_hours,
             "Volume GiB-hours": lambda one: one.volume_gib_hours,
+            "Backup GiB-hours": lambda one: one.backup_gib_hours,
         },
         title="Servers and volumes",
         empty="There were none.",

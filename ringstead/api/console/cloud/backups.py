@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -29,7 +30,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from ringstead_common.duration_text import short_duration
-from scheduler.answers.storage import Protection
+from scheduler.answers.storage import BackupSource, Protection
 from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.requests import backups
 from scheduler.requests.tasks import ListTasks
@@ -38,6 +39,10 @@ from scheduler.tasks.task_data.common import Uses
 routes = Routes()
 
 DAY_S: Final = 86_400
+UNFOLDED_MAX: Final = 200
+"""With more backups, the list has a row for each server and volume."""
+ROWS_MAX: Final = 5000
+"""The backups of one source that a page reads. Only long locks keep more."""
 TABS: Final = (
     Link("Coverage", "/backups"),
     Link("All backups", "/backups/all"),
@@ -68,6 +73,7 @@ async def coverage(visit: Visit) -> Page:
             "Kind": lambda one: one.kind.value,
             "Newest backup": newest,
             "Restore tested": lambda one: Time(one.tested_s),
+            "In the store": lambda one: _stored(one.stored_bytes),
             "Schedules": lambda one: "the database's own" if one.database else ", ".join(one.schedules),
         },
         empty="There are no servers or volumes to back up.",
@@ -78,8 +84,19 @@ async def coverage(visit: Visit) -> Page:
     return Page("Backups", blocks, buttons=things.list_buttons(visit, "/backups/schedules/create"), tabs=TABS)
 
 
+def _stored(stored_bytes: int | None) -> Cell:
+    return "" if stored_bytes is None else Size(stored_bytes)
+
+
+def _summary(source: BackupSource) -> str:
+    """Return how many backups a server or volume has, and what they take in the store."""
+    count = f"{source.count:,} backup" if source.count == 1 else f"{source.count:,} backups"
+    return count if source.stored_bytes is None else f"{count}, {size_text(source.stored_bytes)} in the store"
+
+
 async def _table(visit: Visit, project: str, source: str = "") -> Table[BackupRecord]:
-    found, now_s = await visit.ask(backups.ListBackups(project, source_id=source)), visit.backend.clock()
+    found = await visit.ask(backups.ListBackups(project, source_id=source, newest=ROWS_MAX))
+    now_s = visit.backend.clock()
     tasks = {Uses.of(task.data).backup: task for task in reversed(await visit.ask(ListTasks(project=project)))}
 
     def offers(backup: BackupRecord, path: str) -> bool:
@@ -109,14 +126,48 @@ async def _table(visit: Visit, project: str, source: str = "") -> Table[BackupRe
 async def backups_of(visit: Visit, source: things.Owned, path: str) -> Block:
     """The backups for the page of a server or volume; `path` is the action that backs it up."""
     table = await _table(visit, source.project, source.id)
-    return replace(table, title="Backups", name="backup-", buttons=[Button(path, key_of(source))])
+    found = await visit.ask(backups.ListBackupSources(source.project, source_id=source.id))
+    title = _summary(found[0]) + _cut_note(found[0]) if found else "Backups"
+    return replace(table, title=title, name="backup-", buttons=[Button(path, key_of(source))])
+
+
+def _cut_note(source: BackupSource) -> str:
+    return f" (the newest {ROWS_MAX:,} are shown)" if source.count > ROWS_MAX else ""
+
+
+def _sources_table(visit: Visit, found: Sequence[BackupSource]) -> Table[BackupSource]:
+    return Table(
+        found,
+        {
+            "Of": lambda one: Link(one.name, "/backups/all", {"source": one.id, "project": one.project}),
+            **things.project_column(visit),
+            "Kind": lambda one: one.kind.value,
+            "Backups": lambda one: one.count,
+            "Oldest": lambda one: Time(one.oldest_s),
+            "Newest": lambda one: Time(one.newest_s),
+            "In the store": lambda one: _stored(one.stored_bytes),
+        },
+    )
 
 
 @routes.page("/backups/all", "All backups", cloud("backup.list"))
 async def all_backups(visit: Visit) -> Page:
     buttons = things.list_buttons(visit, "/backups/schedules/create", "/backups/scan")
-    blocks = await with_hint(visit, await _table(visit, things.scope(visit)), backups.ListBackups, "backups")
-    return Page("Backups", blocks, buttons=buttons, tabs=TABS)
+    source_id = visit.text("source", "")
+    project = things.project_of(visit) if source_id else things.scope(visit)
+    found = await visit.ask(backups.ListBackupSources(project, source_id=source_id))
+    count = sum(one.count for one in found)
+    blocks: list[Block]
+    if source_id:
+        title = f"{found[0].name}: {_summary(found[0])}{_cut_note(found[0])}" if found else ""
+        blocks = [replace(await _table(visit, project, source_id), title=title)]
+    elif count > UNFOLDED_MAX:
+        blocks = [_sources_table(visit, found)]
+    else:
+        blocks = await with_hint(visit, await _table(visit, project), backups.ListBackupSources, "backups")
+    stored_bytes = sum(one.stored_bytes or 0 for one in found)
+    subtitle = f"{count:,} in all, {size_text(stored_bytes)} in the store" if stored_bytes and not source_id else ""
+    return Page("Backups", blocks, subtitle=subtitle, buttons=buttons, tabs=TABS)
 
 
 _CREATE: Final = Form(

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from ringstead.api.console.cloud import things
-from ringstead.api.console.cloud.backups import TABS
+from ringstead.api.console.cloud.backups import DAY_S, TABS
 from ringstead.api.console.cloud.other_projects import with_hint
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Badge, Done, Field, Form, Page, Refused, Table, Time, url
@@ -20,7 +20,13 @@ from scheduler.requests.backups import CreateSchedule, DeleteSchedule, ListSched
 routes = Routes()
 
 _PATH: Final = "/backups/schedules"
-_KEPT: Final = {"keep_last": "newest", "keep_daily": "daily", "keep_weekly": "weekly", "keep_monthly": "monthly"}
+_KEPT: Final = {
+    "keep_last": "newest",
+    "keep_hourly": "hourly",
+    "keep_daily": "daily",
+    "keep_weekly": "weekly",
+    "keep_monthly": "monthly",
+}
 
 _NAMES_SHOWN: Final = 5
 
@@ -61,10 +67,8 @@ async def _form(visit: Visit) -> Form:
     found = [one.record for one in await visit.ask(ListSchedules(things.project_of(visit)))]
     old = things.the_named(visit, found) if visit.path.endswith("/edit") else ScheduleRecord("", "", "")
 
-    def period(name: str, label: str, *hours: int) -> Field:
-        choices = {
-            str(one): _period_text(one) for one in sorted({getattr(old, name), *(hour * 3600 for hour in hours)})
-        }
+    def period(name: str, label: str, *periods_s: int) -> Field:
+        choices = {str(one): _period_text(one) for one in sorted({getattr(old, name), *periods_s})}
         return things.select(name, label, choices, str(getattr(old, name)), advanced=name != "every_s")
 
     volumes = await things.volume_choices(visit, detached=False)
@@ -73,7 +77,7 @@ async def _form(visit: Visit) -> Form:
         Field("servers", "Servers", "checkboxes", choices=await things.server_choices(visit), value=old.servers),
         Field("tags", "And all servers with one of these tags", value=", ".join(old.tags)),
         Field("volumes", "Single volumes", "checkboxes", choices=volumes, value=old.volumes, advanced=not old.volumes),
-        period("every_s", "Every", 1, 4, 6, 12, 24, 7 * 24),
+        period("every_s", "Every", *(60 * minutes for minutes in (1, 5, 15, 60, 240, 360, 720)), DAY_S, 7 * DAY_S),
         Field("at", "Counted from (UTC)", value=f"{old.at_s // 3600:02}:{old.at_s // 60 % 60:02}"),
         *(
             Field(
@@ -85,8 +89,8 @@ async def _form(visit: Visit) -> Form:
             )
             for name, word in _KEPT.items()
         ),
-        period("lock_s", "Lock each backup for", *(24 * days for days in (0, 1, 7, 14, 30, 90, 365))),
-        period("test_every_s", "Test a restore every", *(24 * days for days in (0, 1, 7, 30))),
+        period("lock_s", "Lock each backup for", 3600, *(DAY_S * days for days in (0, 1, 7, 14, 30, 90, 365))),
+        period("test_every_s", "Test a restore every", *(DAY_S * days for days in (0, 1, 7, 30))),
     ]
     return Form(
         fields,
@@ -99,13 +103,16 @@ def _settings(visit: Visit) -> ScheduleSettings:
     at = re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", visit.text("at", "0:00"))
     if at is None:
         raise Refused("Enter a time such as 02:30.", field="at")
+    numbers = ["every_s", "lock_s", "test_every_s", *_KEPT]
+    if not visit.all("keep_hourly"):  # an older node's form
+        numbers.remove("keep_hourly")
     return ScheduleSettings(
         servers=tuple(visit.all("servers")),
         volumes=tuple(visit.all("volumes")),
         tags=words(visit, "tags"),
         at_s=int(at[1]) * 3600 + int(at[2]) * 60,
         paused=None,
-        **{name: visit.integer(name) for name in ("every_s", "lock_s", "test_every_s", *_KEPT)},
+        **{name: visit.integer(name) for name in numbers},
     )
 
 

@@ -15,6 +15,7 @@ from ringstead.commands.cloud.printing import ColumnsOf, show_list
 from ringstead.commands.cloud.resources import Pairs, delete_command, list_command, show_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.volume.backup_encrypt import encrypt
+from ringstead.commands.cloud.volume.backup_list import list_, stored_text
 from ringstead.commands.cloud.volume.backup_recover import recover
 from ringstead.commands.cloud.volume.backup_replicate import compare, replicate
 from ringstead.commands.cloud.when import Duration, when_text
@@ -30,7 +31,6 @@ from scheduler.requests.backups import (
     CreateSchedule,
     DeleteBackup,
     DeleteSchedule,
-    ListBackups,
     ListSchedules,
     RestoreIntoServer,
     RestoreIntoVolume,
@@ -46,13 +46,14 @@ from scheduler.requests.backups import (
 from scheduler.requests.base import Request
 
 if TYPE_CHECKING:
-    from scheduler.answers.as_json.backups import BackupJson, BackupStatusJson, ScheduleJson
+    from scheduler.answers.as_json.backups import BackupJson, BackupStatusJson, OneScheduleJson, ScheduleJson
     from scheduler.answers.as_json.servers import ServerWorkJson
     from scheduler.answers.as_json.storage import VolumeWorkJson
     from scheduler.answers.as_json.tasks import TaskJson
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
 
-
+NAMES_SHOWN: Final = 20
+LOCKED_COUNT_WARNED: Final = 1000
 _RESTORE_OPTIONS: Final = {
     "new_server": {"zone", "network", "stopped", "start_now"},
     "into_server": set[str](),
@@ -85,7 +86,7 @@ _lock_option = click.option(
 
 @click.group(
     cls=Group,
-    commands=[backup_cluster, control, encrypt, replicate, compare, recover],
+    commands=[list_, backup_cluster, control, encrypt, replicate, compare, recover],
     sections={
         "Back up and restore": "create list show restore delete schedule",
         "Check": "status verify scan",
@@ -107,27 +108,6 @@ def backup() -> None:
 def create(session: Session, name: str | None, **wanted: Any) -> None:
     """Back up SERVER with its volumes, while it runs."""
     session.run(CreateBackup(name or "", id=str(uuid.uuid4()), **given(**wanted)), "backup")
-
-
-_COLUMNS: ColumnsOf[BackupJson] = {
-    "NAME": lambda each: each["name"],
-    "PROJECT": lambda each: each["project"],
-    "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
-    "STATE": lambda each: each["state"],
-    "CREATED": lambda each: when_text(each["created_s"]),
-    "READ": lambda each: short_size_text(each["read_bytes"]),
-    "ADDED": lambda each: short_size_text(each["stored_bytes"]),
-    "LOCKED UNTIL": lambda each: _when(each["locked_until_s"]),
-}
-list_ = list_command(
-    backup,
-    ListBackups,
-    "List backups, or those of the server or volume SOURCE.",
-    lambda answer: answer["backups"],
-    _COLUMNS,
-    options=[click.argument("source", required=False), project_option],
-    right=["READ", "ADDED"],
-)
 
 
 def _encryption(session: Session, found: BackupJson) -> dict[str, bool | None]:
@@ -189,9 +169,10 @@ def status(session: Session, age_s_max: int | None, project: str | None) -> None
         "NEWEST VERIFIED": lambda each: each["backup"] or "none",
         "AGE": lambda each: "" if each["age_s"] is None else compact_duration(each["age_s"]),
         "RESTORE TESTED": lambda each: _when(each["tested_s"]),
+        "IN STORE": lambda each: stored_text(each.get("stored_bytes")),
         "PROBLEM": lambda each: each["problem"],
     }
-    show_list(rows, columns, right=["AGE"], as_json=session.as_json)
+    show_list(rows, columns, right=["AGE", "IN STORE"], as_json=session.as_json)
     if any(row["problem"] for row in rows):
         click.get_current_context().exit(1)
 
@@ -305,9 +286,10 @@ _schedule_options = combined(
     click.option("--server", "servers", multiple=True, metavar="NAME", help="This server; may be repeated."),
     click.option("--volume", "volumes", multiple=True, metavar="NAME", help="This volume; may be repeated."),
     click.option("--tag", "tags", multiple=True, metavar="TAG", help="Servers with this tag; may be repeated."),
-    click.option("--every", "every_s", type=Duration(), help="How often, such as 6h or 1w.  [1d]"),
+    click.option("--every", "every_s", type=Duration(), help="How often, such as 1m, 6h or 1w.  [1d]"),
     click.option("--at", "at_s", type=TimeOfDay(), help="Start time, in UTC.  [00:00]"),
     click.option("--keep-last", type=int, metavar="N", help="Keep the newest N backups.  [7]"),
+    click.option("--keep-hourly", type=int, metavar="N", help="Also keep the last one of each of N hours."),
     click.option("--keep-daily", type=int, metavar="N", help="Also keep the last one of each of N days."),
     click.option("--keep-weekly", type=int, metavar="N", help="Also keep the last one of each of N weeks."),
     click.option("--keep-monthly", type=int, metavar="N", help="Also keep the last one of each of N months."),
@@ -332,6 +314,7 @@ def _keeps_text(found: ScheduleJson) -> str:
     """Return which backups a schedule keeps, such as `7 last, 4 weekly`."""
     counts = {
         "last": found["keep_last"],
+        "hourly": found.get("keep_hourly", 0),
         "daily": found["keep_daily"],
         "weekly": found["keep_weekly"],
         "monthly": found["keep_monthly"],
@@ -342,7 +325,26 @@ def _keeps_text(found: ScheduleJson) -> str:
 def _summary(found: ScheduleJson) -> str:
     """Return one line that says how often a schedule runs, and what it covers."""
     when = "paused" if found["paused"] else f"every {compact_duration(found['every_s'])}"
-    return f"backup schedule {found['name']}: {when}; covers {', '.join(found['covers']) or 'nothing at present'}"
+    return f"backup schedule {found['name']}: {when}; covers {_covers_text(found) or 'nothing at present'}"
+
+
+def _covers_text(found: ScheduleJson) -> str:
+    """Return the names of what a schedule covers, or the first of many."""
+    names = found["covers"]
+    more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(names[:NAMES_SHOWN]) + more
+
+
+def _say_schedule(session: Session, answer: OneScheduleJson) -> None:
+    """Print a schedule's summary, and warn if its lock keeps retention from thinning its backups out."""
+    found = answer["schedule"]
+    session.say(answer, _summary(found))
+    if (locked_count := found["lock_s"] // found["every_s"]) > LOCKED_COUNT_WARNED:
+        click.echo(
+            f"warning: this lock keeps {locked_count:,} backups of each server or volume, whatever --keep-last says;"
+            " lock frequent backups briefly, and add a daily schedule with the long lock",
+            err=True,
+        )
 
 
 @schedule.command(name="create")
@@ -350,7 +352,7 @@ def _summary(found: ScheduleJson) -> str:
 def schedule_create(session: Session, name: str, project: str, **wanted: Any) -> None:
     """Create a schedule. Its first backups begin at once."""
     answer = session.send(CreateSchedule(name, project, _settings(wanted)))
-    session.say(answer, _summary(answer["schedule"]))
+    _say_schedule(session, answer)
 
 
 @schedule.command(name="set")
@@ -358,7 +360,7 @@ def schedule_create(session: Session, name: str, project: str, **wanted: Any) ->
 def schedule_set(session: Session, name: str, project: str, **wanted: Any) -> None:
     """Change a schedule. --server, --volume and --tag each replace their list; an empty value empties it."""
     answer = session.send(SetSchedule(name, project, _settings(wanted)))
-    session.say(answer, _summary(answer["schedule"]))
+    _say_schedule(session, answer)
 
 
 _SCHEDULE_COLUMNS: ColumnsOf[ScheduleJson] = {
@@ -370,7 +372,7 @@ _SCHEDULE_COLUMNS: ColumnsOf[ScheduleJson] = {
     "LOCK": lambda each: compact_duration(each["lock_s"]) if each["lock_s"] else "",
     "TEST": lambda each: compact_duration(each["test_every_s"]) if each["test_every_s"] else "never",
     "TAGS": lambda each: ", ".join(each["tags"]),
-    "COVERS": lambda each: ", ".join(each["covers"]),
+    "COVERS": _covers_text,
 }
 schedule_list = list_command(
     schedule,

@@ -37,6 +37,8 @@ class BackupSchedule(ResourceType):
         "every": _setting("string", "How often, such as `6h` or `1w`.", default="1d"),
         "at": _setting("string", "The start time in UTC, in quotes.", default="00:00"),
         "keep_last": _count("How many of the newest backups are kept.", default=7, minimum=1),
+        # It has no default, because release 0.4 would fail on a stored value.
+        "keep_hourly": _count("Also keep the last backup of this many hours.", default=None),
         "keep_daily": _count("Also keep the last backup of this many days."),
         "keep_weekly": _count("Also keep the last backup of this many weeks."),
         "keep_monthly": _count("Also keep the last backup of this many months."),
@@ -74,7 +76,7 @@ class BackupSchedule(ResourceType):
         for each in await resource.ask(ListSchedules(resource.project)):
             if each.record.id == resource.id:
                 source_ids = {name: resource.data.get(name) for name in _SOURCES}
-                wanted = _fields(resource.properties) | source_ids
+                wanted = {"keep_hourly": 0} | _fields(resource.properties) | source_ids
                 actual = {name: getattr(each.record, name) for name in wanted}
                 found = differences(wanted, actual)
                 return Outcome(differences={name.removesuffix("_s"): text for name, text in found.items()})
@@ -109,7 +111,7 @@ def _fields(properties: Values) -> dict[str, Any]:
 
 async def _settings(step: Step) -> ScheduleSettings:
     """Return the schedule's settings, with the ids of its servers and volumes. The ids are saved for `observe`."""
-    fields = _fields(step.properties)
+    fields = {"keep_hourly": 0} | _fields(step.properties)
     for name, constraint in _SOURCES.items():
         ids = {await resolve(step, constraint, each) for each in fields[name]}
         fields[name] = tuple(sorted(ids))

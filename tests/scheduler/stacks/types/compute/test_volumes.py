@@ -78,6 +78,12 @@ async def test_backups_by_schedule_and_before_deletion(tmp_path: Path) -> None:
         await site.ask(SetSchedule("b", "demo", ScheduleSettings(every_s=60)))
         await stacks.update("s", wanted, converge=True)
         assert [(each.record.every_s, each.record.at_s) for each in await site.ask(ListSchedules())] == [(21600, 9000)]
+        for hourly in ({"keep_hourly": 24}, {}):
+            schedule = {"type": "Ringstead::BackupSchedule", "properties": plan | hourly}
+            await stacks.update("s", wanted | {"resources": wanted["resources"] | {"b": schedule}})
+            assert [each.record.keep_hourly for each in await site.ask(ListSchedules())] == [
+                hourly.get("keep_hourly", 0)
+            ]
         await stacks.delete("s")
         assert (len(await site.ask(ListBackups())), await site.ask(ListSchedules())) == (2, ())
         (backup,) = await site.ask(ListVolumeBackups())
