@@ -12,6 +12,8 @@ from proxy.store.encryption.recovery_key import RecoveryKey
 from proxy.store.names import RESERVED_ACCOUNT
 from ringstead.commands.cloud.volume.backup_replicate import survey_both
 from ringstead.commands.cloud.volume.backup_survey import consent_for, survey_for_recovery
+from ringstead.commands.restore import finish
+from ringstead.commands.restore.run import Run
 from ringstead.health.backup_keys import backup_key_findings
 from ringstead.services.controller.replica_buckets import open_bucket
 from scheduler.backups import replica, tree
@@ -236,6 +238,27 @@ async def test_all_formats_recover_side_by_side(site, there, new_site):  # noqa:
         for name, disk in disks.items():
             await cluster.do(backups.RestoreNewVolume(name, "demo", f"of-{name}"))
             assert cluster.read(f"of-{name}") == disk
+
+
+async def test_finish_restore_opens_a_key_that_is_newer_than_its_keyring(site, peer, new_site, tmp_path):  # noqa: F811
+    """The restored keyring has only the site key. A dry run keeps no key, and the unsigned backups wait for consent."""
+    vault = await Vault(site, peer).fill(TREES)
+    await vault.use(ENCRYPTED)
+    signed = await site.backup("signed", volume="data")
+    await vault.replicate()
+    new = await view_from(new_site, vault)
+    await new.store.keys.set_site_key(SITE_KEY, replaces=None)
+    await new.link(enabled=False)
+
+    async def candidates(**options):
+        run = Run(None, tmp_path, **options)
+        found = await finish._replicas(run, new.sites, is_needed=True)
+        return {each.record.name: each.allow_unsigned for each in found}, len(run.unread.get(new.place, ()))
+
+    assert await candidates(dry_run=True) == ({"signed": False}, 2)
+    assert "lacks the backup key" in (await new_site.attempt(new.recover(signed, False))).error
+    assert await candidates(allow_unsigned=True) == ({"first": True, "second": True, "signed": False}, 0)
+    await new_site.do(new.recover(signed, False))
 
 
 async def test_trees_are_not_recovered_before_the_upgrade_is_finished(site, peer):  # noqa: F811
