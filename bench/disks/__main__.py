@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.disks import neighbours, rates, upkeep
+from bench.disks import backups, neighbours, rates, upkeep
 from bench.disks.stores import STORES, DiskStore, Ring, ring_store
 from bench.disks.upkeep import Figure
 from bench.endings import SIGNALS
@@ -32,7 +32,7 @@ from ringstead.errors import ServiceFailed
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.wire import first_error
 
-_OWN_HOSTS: Final = upkeep.CASES | neighbours.CASES
+_OWN_HOSTS: Final = upkeep.CASES | neighbours.CASES | backups.CASES
 CASES: Final = (*rates.CASES, *_OWN_HOSTS)
 BESIDE_TARGET: Final = 0.85
 """The least share of another version's rate."""

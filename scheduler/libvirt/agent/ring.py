@@ -34,6 +34,7 @@ from scheduler.libvirt.calls.ring import (
     RewriteLostSectors,
     RingConfig,
     RingDisks,
+    RingMark,
     ScrubRingDisk,
 )
 from scheduler.libvirt.model import Disk, Slot, Vm
@@ -202,6 +203,7 @@ HANDLERS: Final[Handlers] = {
     ReadRingConfig: read_ring_config,
     ListSilentHosts: pass_on,
     ReplaceCopy: pass_on,
+    RingMark: pass_on,
     ScrubRingDisk: pass_on,
     EncryptRingDisk: pass_on,
     RewriteLostSectors: pass_on,

@@ -14,6 +14,7 @@ from typing import Final
 
 from scheduler.drivers.origins import Origin
 from scheduler.drivers.replication import RING_SR as RING_SR
+from scheduler.libvirt.agent.storage.tracking import Mark
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.libvirt.pausing import DiskAccess
@@ -287,6 +288,16 @@ class TrackRingDisk(Call[None]):
 @dataclass(frozen=True)
 class RingChanges(Call[list[int]]):
     """See `ChangedBlocks`. Raises Refused with the reason if they are not known."""
+
+    changes = False
+
+    older: str
+    newer: str
+
+
+@dataclass(frozen=True)
+class RingMark(Call[Mark]):
+    """Return what `RingChanges` does, but packed, and in slices where those are known. An agent passes it on."""
 
     changes = False
 

@@ -7,6 +7,7 @@ Invariants:
 - A file is deleted only after a record without it is durable.
 - After a failed write or sync, nothing that was not synced is believed. A write that finds no room loses no other.
 - It promises nothing once its path leads to other files, or a file has shrunk.
+- While its header names a list of writes, a slice is in that list before it changes.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Final, TypeAlias
@@ -24,13 +25,15 @@ import xxhash
 from scheduler.libvirt.ring_disks import header, loading, stamps
 from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX, CheckedFiles, file_name, file_number, sums_name
 from scheduler.libvirt.ring_disks.files import Files
+from scheduler.libvirt.ring_disks.findings import on_the_disk
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.header import Header
 from scheduler.libvirt.ring_disks.layout import data_file
 from scheduler.libvirt.ring_disks.messages import LOSE, NO_DIGEST, PAIR, TAG_MASK, WRITE, ZERO, region_key, split_key
 from scheduler.libvirt.ring_disks.record import FULL, Record, Status
 from scheduler.libvirt.ring_disks.room import NO_SPACE, NoRoom, Room
-from scheduler.libvirt.ring_disks.spans import Buffer
+from scheduler.libvirt.ring_disks.spans import Buffer, Span
+from scheduler.libvirt.ring_disks.write_list import Slices, WriteList
 
 Request: TypeAlias = tuple[int, int, int, int, int, Buffer]
 """The fields of `REQUEST`, and the body."""
@@ -90,6 +93,8 @@ class Copy:
         self._merged_into: set[int] = set()
         """The data files that are the lower layer of a possible merge downwards."""
         self._follow(self._header.record)
+        self._list = WriteList(files, context.geometry.slice_bytes)
+        self._load_list()
         self.status = Status(context.store, group)
         """Any thread may read this without the lock."""
         self._publish()
@@ -106,8 +111,7 @@ class Copy:
         """Take from a record whether to keep checksums, which files merges write to, and which have lost sectors."""
         if record is not None:
             self.layers.is_on |= record.checksums
-            downward = [pair for pair in record.layout.merges() if not record.layout.merges_upwards(*pair)]
-            self._merged_into = {data_file(lower) for _, lower in downward}
+            self._merged_into = {data_file(lower) for _, lower in record.layout.downward_merges()}
             self.layers.with_losses = {loss.file for loss in record.lost}
 
     def _publish(self) -> None:
@@ -129,6 +133,7 @@ class Copy:
             is_repairing=self._is_repairing,
             is_doubtful=self._is_doubtful,
             has_checksums=self.layers.is_on and not self._stamps.unchecked,
+            list_id=stored.list_id,
         )
         if status != self.status:
             self.status = status
@@ -192,7 +197,80 @@ class Copy:
     def forget_cache(self) -> None:
         """Durably note that writes which were not synced may be gone, as after a power cut."""
         self._save(replace(self._header, boot=""))
+        self._list = WriteList(self.files, self._geometry.slice_bytes)
+        self._load_list()
         self._publish()
+
+    # --------------------------------------------------------------------------------------------------- list of writes
+
+    def _load_list(self) -> None:
+        """Read the list of writes that the header names. A restored copy has none."""
+        stored = self._header
+        if not stored.list_id:
+            return
+        size = self._geometry.region_bytes
+        regions = sorted(map(split_key, self._stamps.dirty))
+        dirty = [(region * size, (region + 1) * size) for file, region in regions if file == data_file(file // 2)]
+        if not stored.is_restored:
+            with self._listing():
+                self._list.load(stored.list_id, dirty, is_intact=stored.boot == self._context.boot)
+        if not self._list.id:
+            self._header = replace(stored, list_id=0)  # a promise stores that before the next write
+
+    @contextmanager
+    def _listing(self) -> Iterator[None]:
+        """Give the list of writes up if the block fails, as on a full store. The copy goes on without one."""
+        try:
+            yield
+        except OSError:
+            self._drop_list()
+
+    def _drop_list(self) -> None:
+        """Durably note that the copy has no list of writes."""
+        self._list.drop()
+        if self._header.list_id:
+            self._save(replace(self._header, list_id=0))
+
+    def _list_changes(self, requests: Sequence[Request]) -> None:
+        """Add the slices that a batch will change to the list of writes. Their regions are marked already."""
+        add = self._list.slices.add
+        runs: list[Span] = []
+        must_sync = False
+        for kind, file, offset, length, _, _ in requests:
+            if kind not in (WRITE, ZERO) or not length:
+                continue
+            is_map = file & 1
+            if is_map:
+                # A current copy gets a bit only after the request for its sector. A repair may send the bit alone.
+                if self._header.joined == self._header.promised:
+                    continue
+                offset, end = on_the_disk(file, offset, offset + length)
+                length = end - offset
+            run = add(offset, length)
+            if run is None:
+                continue
+            runs.append(run)
+            if is_map or (kind == ZERO and not self._stamps.dirty.issuperset(self._keys(file, offset, length))):
+                must_sync = True  # no dirty region would show it after a power cut
+        if runs:
+            with self._listing():
+                self._list.append(runs)
+                if must_sync:
+                    self._list.sync()
+
+    def written(self) -> bytes:
+        """Return the reply to WRITTEN. Raises ENODATA if the copy has no list."""
+        if not self._list.id:
+            raise OSError(errno.ENODATA, "it has no list of writes")
+        return self._list.slices.packed()
+
+    def set_written(self, list_id: int, body: Buffer) -> None:
+        """Take over the list of a copy that is equal to this one, or have none. The header names it after the JOIN."""
+        self._drop_list()
+        if body:
+            with self._listing():
+                self._list.begin(list_id, Slices.unpacked(self._geometry.slice_bytes, body))
+                self._list.sync()
 
     # --------------------------------------------------------------------------------------------------------- epochs
 
@@ -220,7 +298,9 @@ class Copy:
         needed = record.layout.files
         self._unsynced &= needed
         self.flush()
-        stored = replace(self._header, record=record)
+        begins_list = not joins and self._header.record is not None and record.list_id != self._header.record.list_id
+        has_list = begins_list or self._list.id == record.list_id
+        stored = replace(self._header, record=record, list_id=record.list_id if has_list else 0)
         if joins:
             stored = replace(stored, joined=stored.promised, is_restored=False, boot=self._context.boot)
         before = self._header
@@ -230,6 +310,11 @@ class Copy:
             self._header = before  # others must not see what may not be durable
             raise
         self._follow(record)
+        if not stored.list_id:
+            self._list.drop()
+        elif begins_list:
+            with self._listing():
+                self._list.begin(record.list_id)
         if joins:
             self._problem = ""
             self._write_count = 0
@@ -291,7 +376,8 @@ class Copy:
 
     def _lose_unsynced(self, error: OSError) -> None:
         """Stop believing what was not synced, after an I/O error. Try to store that in the header. Raises nothing."""
-        self._header = replace(self._header, boot="")
+        self._header = replace(self._header, boot="", list_id=0)
+        self._list.drop()
         self._invalidate(self._stamps.dirty)
         if error.errno in (errno.ESTALE, errno.ENOENT) or self._may_be_restored():
             self.is_replaced = True
@@ -317,10 +403,16 @@ class Copy:
         return range(first_key + offset // size, first_key + last_byte // size + 1)
 
     def prepare(self, requests: Sequence[Request]) -> None:
-        """Durably mark all regions as dirty that a batch will change, with one sync. Call it before applying the batch.
+        """Note which regions and slices a batch will change. Call it before applying the batch.
 
         Raises NoRoom if the file system is too full for that.
         """
+        self._mark_regions(requests)
+        if self._list.id:
+            self._list_changes(requests)
+
+    def _mark_regions(self, requests: Sequence[Request]) -> None:
+        """Durably mark all regions as dirty that a batch will change, with one sync. Raises NoRoom."""
         dirty = self._stamps.dirty
         values = self._stamps.values
         clean: set[int] = set()
@@ -581,6 +673,9 @@ class Copy:
         for file in sorted({split_key(key)[0] for key in idle}):
             self.files.grow(file_name(file), 0)  # a clean stamp says that its file exists
             self.files.sync(file_name(file))
+        if idle:
+            with self._listing():
+                self._list.sync()
         self._stamps.mark_clean(idle)
         self._stamps.set_head(self._header.joined, self._write_count)
         self._publish()

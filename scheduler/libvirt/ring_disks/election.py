@@ -20,7 +20,7 @@ import trio
 from scheduler.libvirt.ring_disks.comparison import Purpose
 from scheduler.libvirt.ring_disks.link import Link, LinkFailed, Signal
 from scheduler.libvirt.ring_disks.links import CONNECT_S_MAX, Links
-from scheduler.libvirt.ring_disks.messages import FOR_AN_ELECTION, JOIN, KEEP_SUMS, PING, PROMISE
+from scheduler.libvirt.ring_disks.messages import FOR_AN_ELECTION, JOIN, KEEP_SUMS, PING, PROMISE, SET_WRITTEN, WRITTEN
 from scheduler.libvirt.ring_disks.quorum import choose_source, has_quorum, newest
 from scheduler.libvirt.ring_disks.record import FULL, Record, Status
 from scheduler.libvirt.ring_disks.repair import Participants, Repair, differing_regions
@@ -115,6 +115,22 @@ def source_when_full(statuses: Collection[Status], best: Status) -> Status:
     full = [each for each in statuses if each.lacks_room and each.is_intact and each.record == best.record]
     equal = [each for each in full if rank(each, best, statuses) is Rank.BEST]
     return min(equal, key=lambda each: each.write_count, default=best)
+
+
+async def _share_write_list(source: Link, current: list[Link], list_id: int) -> None:
+    """Give the best list of writes to the copies that are about to join, which are equal to the source by now.
+
+    Only a copy of the source's epoch has had every flushed request. The list of one that has lost power is coarser.
+    """
+    of_epoch = [link for link in (source, *current) if link.status.joined == source.status.joined]
+    with_list = [link for link in of_epoch if link.status.list_id == list_id]
+    best = [link for link in with_list if link.status.is_intact] or with_list
+    lacking = [link for link in current if link not in best]
+    if not lacking:
+        return
+    body = await best[0].ask(WRITTEN).readable() if best else None
+    for link in lacking:
+        link.ask(SET_WRITTEN, offset=list_id, body=body or b"")
 
 
 class Election:
@@ -290,6 +306,8 @@ class Election:
             for link in links.all:
                 link.ask(KEEP_SUMS)
         current = await self._equalize(Participants(Purpose.ELECTION, ranks, record.members), record, repair)
+        if record.list_id:
+            await _share_write_list(source_first[0], current, record.list_id)
 
         answers = [link.ask(JOIN, body=pack(record)) for link in current]
         for answer in answers:

@@ -31,7 +31,7 @@ from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.storage.label import LABEL, Label
 from scheduler.libvirt.calls.ring import FOLDER
-from scheduler.libvirt.ring_disks import batch_io, header, loading, stamps
+from scheduler.libvirt.ring_disks import batch_io, header, loading, stamps, write_list
 from scheduler.libvirt.ring_disks.checked_files import SUMS_SUFFIX, file_number
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
 from storage_node.linux import read_cached
@@ -45,6 +45,8 @@ _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE and FALLOC_FL_KEEP_SIZE."""
 _START_WRITING: Final = 2
 """SYNC_FILE_RANGE_WRITE."""
+_UNFLUSHED: Final = SUMS_SUFFIX, write_list.NAME
+"""A flush does not wait for the files whose names end so."""
 _EAGER_BYTES: Final = 256 << 10
 """Writes of this size go to the device at once, so that it works while the next ones arrive."""
 _FEW_WRITES: Final = 4
@@ -218,7 +220,7 @@ class CopyFiles:
         )
         while done < len(data):
             done += os.pwrite(descriptor, memoryview(data)[done:], offset + done)
-        if name.endswith(SUMS_SUFFIX):  # a flush does not wait for checksums
+        if name.endswith(_UNFLUSHED):
             return
         self._write_count += 1
         expects_flush = self._syncs_often and self._write_count <= _FEW_WRITES

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from scheduler.libvirt.agent.storage.tracking import SLICES_PER_BLOCK
+
 SECTOR_BYTES: Final = 512
 
 
@@ -20,3 +22,8 @@ class Geometry:
     """What one page of a layer's map covers, and one step of a repair or merge. It is also the block of a backup."""
     region_bytes: int = 64 << 20
     """What one stamp covers. Smaller regions cost more syncs, and larger ones more reading after a crash."""
+
+    @property
+    def slice_bytes(self) -> int:
+        """The finest part of a page whose changes are tracked for backups."""
+        return self.page_bytes // SLICES_PER_BLOCK

@@ -176,6 +176,7 @@ FOR_AGENT: Final[Handlers] = {
     ring.DeleteRingDisk: operations.delete,
     ring.TrackRingDisk: _on_seen,
     ring.RingChanges: operations.changes,
+    ring.RingMark: operations.changes,
     ring.ReplaceCopy: _on_disk,
     ring.ScrubRingDisk: _on_disk,
     ring.RewriteLostSectors: _on_disk,
@@ -189,4 +190,5 @@ FOR_PEERS: Final[Handlers] = {
     calls.ReadThere: read_there,
     calls.NextDataThere: next_data_there,
     ring.RingChanges: operations.changes,
+    ring.RingMark: operations.changes,
 }

@@ -15,11 +15,12 @@ from __future__ import annotations
 
 import errno
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import xxhash
 
+from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.libvirt.ring_disks.files import Files
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.wire import pack, unpack
@@ -50,6 +51,7 @@ class Header:
     is_restored: bool = False
     boot: str = ""
     """The host's boot in which it joined. Empty once a write has failed."""
+    list_id: int = field(default=0, metadata=OMITTED_IF_DEFAULT)
 
 
 def save(files: Files, header: Header) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import Gone, Refused, TryAgain
 from scheduler.drivers.origins import Origin
 from scheduler.libvirt.agent.storage.tracking import Tracking
@@ -23,7 +24,7 @@ from scheduler.libvirt.model import Disk
 from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 
 SNAPSHOTS_MAX: Final = 100
-"""The snapshots of one disk. A read looks into the map of each layer."""
+"""The snapshots of one disk, and the deleted ones that wait for their merge. A read looks into the map of each layer."""
 
 
 def data_file(layer: int) -> int:
@@ -88,6 +89,11 @@ class Layout:
     def holder(self) -> str:
         """The only host that may write, or empty."""
         return next((entry.disk.holder for entry in self.entries if entry.disk.holder), "")
+
+    @property
+    def is_tracked(self) -> bool:
+        """Whether the disk's changed blocks are tracked."""
+        return any(entry.tracking is not None and not entry.disk.snapshot_of for entry in self.entries)
 
     def find(self, disk_id: str) -> LayoutEntry | None:
         """Return the entry of a disk or snapshot, or None."""
@@ -155,6 +161,10 @@ class Layout:
         pairs = [(upper, lower) for upper, lower in self.layers if may_take_its_child(lower)]
         return sorted(pairs, key=lambda pair: self.merges_upwards(*pair))
 
+    def downward_merges(self) -> list[tuple[int, int]]:
+        """Return the possible merges that go downwards. Each stands for a deleted snapshot."""
+        return [pair for pair in self.merges() if not self.merges_upwards(*pair)]
+
     def with_entry(self, entry: LayoutEntry) -> Layout:
         """Return the layout with this entry in place of any with the same disk id. The disk's copies are not stored."""
         others = [each for each in self.entries if each.disk.disk_id != entry.disk.disk_id]
@@ -183,15 +193,22 @@ class Layout:
         layer = self.last_layer + 1
         return replace(self, layers=(*self.layers, (layer, parent)), last_layer=layer)
 
-    def with_snapshot(self, entry: LayoutEntry, snapshot: Disk) -> Layout:
+    def with_snapshot(self, entry: LayoutEntry, snapshot: Disk, *, in_slices: bool = False) -> Layout:
         """Return the layout in which the disk's top layer is the snapshot, and the disk a new layer above it.
 
-        The disk's tracking must cover all writes so far. Raises Refused if the disk has too many snapshots.
+        The disk's tracking must cover all writes so far. Raises Refused if the disk has too many snapshots, and
+        TryAgain if too many wait for their merge.
+
+        With `in_slices`, a backup's later changes are noted in slices, which earlier releases would take for blocks.
         """
         if len(self.entries) > SNAPSHOTS_MAX:
             raise Refused(f"disk {entry.disk.name} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some")
-        frozen = LayoutEntry(replace(snapshot, size_bytes=entry.disk.size_bytes), entry.layer, entry.tracking)
-        tracking = entry.tracking and entry.tracking.with_mark(snapshot.disk_id)
+        if len(self.downward_merges()) >= SNAPSHOTS_MAX:
+            raise TryAgain(f"disk {entry.disk.name} has {SNAPSHOTS_MAX} deleted snapshots that are still being merged")
+        is_backup = snapshot.disk_id.startswith(BACKUP_DISK)
+        kept = entry.tracking if is_backup else entry.tracking and entry.tracking.in_blocks()  # there may be a hundred
+        frozen = LayoutEntry(replace(snapshot, size_bytes=entry.disk.size_bytes), entry.layer, kept)
+        tracking = entry.tracking and entry.tracking.with_mark(snapshot.disk_id, in_slices=in_slices and is_backup)
         return self.with_entry(frozen).with_top(entry.disk, entry.layer, tracking)
 
     def with_key(self, key: WrappedKey) -> Layout:
@@ -220,6 +237,17 @@ class Layout:
                 return entry
             tracking = entry.tracking.without_bitmap() if blocks is None else entry.tracking.with_written(blocks)
             return replace(entry, tracking=tracking)
+
+        return replace(self, entries=tuple(map(updated, self.entries)))
+
+    def with_slices(self, bits: int, slice_bytes: int) -> Layout:
+        """Return the layout with the slices of these bits added to the disk's tracking, up to the disk's end."""
+
+        def updated(entry: LayoutEntry) -> LayoutEntry:
+            if entry.tracking is None or entry.disk.snapshot_of or not bits:
+                return entry
+            count = min(-(-entry.disk.size_bytes // slice_bytes), bits.bit_length())
+            return replace(entry, tracking=entry.tracking.with_slices(bits & (1 << count) - 1))
 
         return replace(self, entries=tuple(map(updated, self.entries)))
 

@@ -16,39 +16,63 @@ Invariants:
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 
 import trio
 
 from scheduler.drivers.hypervisor import TryAgain
+from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import Layout, data_file
 from scheduler.libvirt.ring_disks.messages import EXTENTS
 from scheduler.libvirt.ring_disks.pace import Turn
-from scheduler.libvirt.ring_disks.spans import Span, Spans, data_runs, overlaps
+from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, data_runs, overlaps
 from scheduler.libvirt.ring_disks.volume import Map, Volume
 
 _PAGES_AT_ONCE = 8
-"""A merge holds the guest's requests once for so many pages. On a full ring it frees each page at once."""
+"""A merge holds the guest's requests once for the data of so many pages. On a full ring it frees each page at once."""
+_SPARSE_SHARE = 4
+"""A page is sparse if the layer holds no more than one in so many of its sectors."""
+_SPARSE_PAGES_MAX = 64
+"""So many sparse pages are copied in one step, unless they have a page's worth of data before."""
+_WAITING_IN_ORDER_MAX = 4
+"""With more merges waiting, the smallest goes first. Otherwise a long one would let a layer for each backup pile up."""
 _SCAN_BYTES = 1 << 30
 
 
 async def merge(volume: Volume, turn: Turn, report: Callable[[float], None]) -> None:
-    """Do the layout's first possible merge. Stop if the layers change so that it is impossible, or no longer comes first.
+    """Do the layout's next merge. Stop if the layers change so that it is impossible, or no longer comes first.
 
     `report` gets how much of a merge upwards is done, 0..1. Raises TryAgain if it has to wait, and Refused without a key.
     """
     merges = volume.layout.merges()
     if not merges:
         return
-    upper, lower = merges[0]
+    upper, lower = _smallest_if_many(volume) or merges[0]
     if volume.layout.key_number(upper) != volume.layout.key_number(lower):
         await volume.unlock()
     if volume.layout.merges_upwards(upper, lower):
         await UpwardMerge(volume, upper, lower).run(turn, report)
     else:
         await DownwardMerge(volume, upper, lower).run(turn)
+
+
+def _smallest_if_many(volume: Volume) -> tuple[int, int] | None:
+    """Return the merge downwards with the fewest pages to copy, if many are waiting."""
+    waiting = volume.layout.downward_merges()
+    if len(waiting) <= _WAITING_IN_ORDER_MAX:
+        return None
+    return min(waiting, key=lambda pair: len(volume.maps[pair[0]]))
+
+
+def without_empty_layers(volume: Volume, layout: Layout) -> Layout:
+    """Return the layout after the merges that have nothing to copy. The volume is quiesced."""
+    while empty := [pair for pair in layout.downward_merges() if not volume.maps[pair[0]]]:
+        layout = layout.merged(*empty[0])
+    return layout
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,17 +159,24 @@ class DownwardMerge(Merge):
             if pair not in volume.layout.merges():
                 return
             volume.mirrored = pair
-        pages = sorted(volume.maps.get(self._upper, ()))
+        held = volume.maps[self._upper]
+        pages = deque(sorted(held))
         copied: list[int] = []
-        for page in pages:
-            async with turn(self._page_bytes), volume.lock:
+        copied_bytes = 0
+        while pages:
+            step, step_bytes = self._take_step(held, pages)
+            async with turn(step_bytes), volume.lock:
                 if volume.mirrored != pair:
                     return
-                await self._copy_page(page)
-                copied.append(page)
-                if self._stream.is_full or len(copied) >= _PAGES_AT_ONCE:
+                await self._copy_pages(step)
+                copied += step
+                copied_bytes += step_bytes
+                if self._stream.is_full or copied_bytes >= _PAGES_AT_ONCE * self._page_bytes:
                     await self._free_copied(copied)
                     copied = []
+                    copied_bytes = 0
+                    if _smallest_if_many(volume) not in (None, pair):
+                        return
         await volume.flush()
         async with volume.lock, volume.quiesced():
             if volume.mirrored == pair:
@@ -153,6 +184,49 @@ class DownwardMerge(Merge):
                     volume.set_bits(self._lower, volume.maps[self._upper])
                     await volume.flush()
                 await volume.commit(lambda layout: layout.merged(*pair))
+
+    def _take_step(self, held: Map, pages: deque[int]) -> tuple[list[int], int]:
+        """Take the next page, or the next sparse ones. Return them with about the room that they need."""
+        grain_bytes = self._volume.geometry.grain_bytes
+        step: list[int] = []
+        step_bytes = 0
+        may_join = self._volume.writer.has_checksums and not self._stream.is_full
+        while may_join and pages and len(step) < _SPARSE_PAGES_MAX and step_bytes < self._page_bytes:
+            bits = held.get(pages[0], 0)
+            held_bytes = bits.bit_count() * SECTOR_BYTES
+            if held_bytes * _SPARSE_SHARE > self._page_bytes:
+                break
+            run_count = (bits & ~(bits << 1)).bit_count()
+            step.append(pages.popleft())
+            step_bytes += held_bytes + run_count * grain_bytes
+        return (step, step_bytes) if step else ([pages.popleft()], self._page_bytes)
+
+    async def _copy_pages(self, pages: list[int]) -> None:
+        """Copy the pages of one step. Sparse ones are read all at once, without what lies between their sectors."""
+        if len(pages) == 1 or not self._volume.writer.has_checksums or not await self._copy_sparse(pages):
+            for page in pages:
+                await self._copy_page(page)
+
+    async def _copy_sparse(self, pages: list[int]) -> bool:
+        """Copy what the upper layer holds of these pages. Return False, with nothing copied, if a read has failed."""
+        volume = self._volume
+        spans = [span for page in pages for span in volume.spans(page, volume.maps[self._upper][page])]
+        await self._stream.changed.until(lambda: self._stream.has_room)
+        found: dict[Span, Buffer | None] = {}
+        overwritten = Spans()
+        volume.overwritten = overwritten
+        try:
+            for start, end in spans:
+                self._stream.read(data_file(self._upper), start, end - start, partial(found.__setitem__, (start, end)))
+            await self._stream.changed.until(lambda: len(found) == len(spans))
+        finally:
+            volume.overwritten = None
+        parts = [_Part(self._upper, start, bytes(data), []) for (start, _), data in found.items() if data is not None]
+        if len(parts) < len(spans):
+            return False
+        for part in parts:
+            self._write(self._lower, part, overwritten.gaps(part.start, part.start + len(part.data)))
+        return True
 
     async def _copy_page(self, page: int) -> None:
         """Copy the sectors that the upper layer holds of one page. What the guest writes meanwhile is not overwritten."""

@@ -60,8 +60,12 @@ SUMS: Final = 17
 """A digest of the stored checksums of the region at the offset. Empty if it is not checked."""
 LOSE: Final = 18
 """Like WRITE, but it marks the sectors as lost."""
+WRITTEN: Final = 19
+"""The slices of the copy's `WriteList`. The reply is UNREADABLE if it has none."""
+SET_WRITTEN: Final = 20
+"""Before JOIN: take the slices in the body as the list whose id is the offset. Without a body, have no list."""
 
-WITH_BODY: Final = frozenset((WRITE, HELLO, RECORD, JOIN, SET_SUMS))
+WITH_BODY: Final = frozenset((WRITE, HELLO, RECORD, JOIN, SET_SUMS, SET_WRITTEN))
 
 OK: Final = 0
 UNREADABLE: Final = 1

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable, WrongState
 from scheduler.drivers.replication import COPIES, FAILOVER_AFTER_S_MIN
-from scheduler.libvirt.agent.storage.tracking import Tracking, unpacked
+from scheduler.libvirt.agent.storage.tracking import Mark, Tracking, unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Forwarded, Opening
@@ -24,6 +24,7 @@ from scheduler.libvirt.ring_disks.catalog import Group, checked_stores, choose_s
 from scheduler.libvirt.ring_disks.exports import TOOL_S_MAX, Export
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
+from scheduler.libvirt.ring_disks.merges import without_empty_layers
 from scheduler.libvirt.ring_disks.node import Borrower, Node, OpenSet
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import data_runs
@@ -119,7 +120,9 @@ async def _snapshot(step: Step, call: ring.SnapshotRingDisk) -> None:
             if found.disk.uuid != call.snapshot.uuid:
                 raise TryAgain(f"storage ring has a disk {call.snapshot.disk_id} already")
             return layout
-        return layout.with_snapshot(layout.as_seen(call.seen), call.snapshot)
+        return layout.with_snapshot(
+            layout.as_seen(call.seen), call.snapshot, in_slices=step.opened.writer.record.checksums
+        )
 
     await step.change(frozen)
 
@@ -131,7 +134,9 @@ async def _track(step: Step, call: ring.TrackRingDisk) -> None:
         entry = layout.as_seen(call.seen)
         return layout.with_entry(replace(entry, tracking=entry.tracking or Tracking()))
 
-    await step.change(tracked)
+    volume = await step.node.claim(step.opened)
+    if step.check(volume.layout).as_seen(call.seen).tracking is None:  # each backup asks, and a change holds the guest
+        await step.change(tracked, volume)
 
 
 async def _revert(step: Step, call: ring.RevertRingDisk) -> None:
@@ -264,7 +269,8 @@ async def _delete(step: Step, call: ring.DeleteRingDisk) -> None:
         return record.deleted()
 
     if len(step.opened.writer.record.layout.entries) > 1:
-        await step.change(without)
+        volume = await step.node.claim(step.opened)
+        await step.change(lambda layout: without_empty_layers(volume, without(layout).pruned()), volume)
     else:  # without the write lock, which would wait for a repair
         await step.opened.writer.change(deleted)
         step.node.close(step.opened)
@@ -529,20 +535,21 @@ async def delete(node: Node, call: ring.DeleteRingDisk) -> None:
         await perform(node, call.disk_id, call)
 
 
-async def changes(node: Node, call: ring.RingChanges) -> list[int]:
-    """Return the blocks that were written between two snapshots, for an incremental backup. Raises Refused if unknown.
+async def changes(node: Node, call: ring.RingChanges | ring.RingMark) -> list[int] | Mark:
+    """Return what was written between two snapshots, for an incremental backup. Raises Refused if unknown.
 
     Listings lack the tracking, so a writer reads it.
     """
+    passed_on = cast("Call[list[int] | Mark]", call)
     group, _ = await node.get(call.newer)
     home = node.home(group)
     if home != node.host:
         with suppress(trio.TooSlowError):
-            return await node.peer(home).call(call)
+            return await node.peer(home).call(passed_on)
         raise Unreachable(f"host {node.peer(home).name}, which has the disk, does not answer")
     borrower = await node.borrower_of(group.id)
     if borrower is not None:
-        return await _ask(borrower, call)
+        return await _ask(borrower, passed_on)
     async with node.using(node.open(group.id, group.record)) as opened:
         await opened.writer.confirm()
         entry = opened.writer.record.layout.get(call.newer)
@@ -553,7 +560,7 @@ async def changes(node: Node, call: ring.RingChanges) -> list[int]:
         raise Refused("its changes since the last backup are not known, as after a revert or a move to other storage")
     if mark.lost:
         raise Refused(mark.lost)
-    return unpacked(mark.blocks)
+    return mark if isinstance(call, ring.RingMark) else unpacked(mark.in_blocks().blocks)
 
 
 async def recover(node: Node, call: ring.RecoverRingDisk) -> None:

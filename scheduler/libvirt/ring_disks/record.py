@@ -88,6 +88,8 @@ class Record:
     """The stores that were not current when the last plain layer went, and have not been since."""
     fetch: FetchState | None = field(default=None, metadata=OMITTED_IF_DEFAULT)
     """The progress of the layout's lazy layer, once a writer has stored some."""
+    list_id: int = field(default=0, metadata=OMITTED_IF_DEFAULT)
+    """Names the moment up to which the layout's tracking is complete. The copies list later writes, unless it is 0."""
 
     @property
     def write_lock(self) -> WriteLock | None:
@@ -97,6 +99,10 @@ class Record:
     def with_write_lock(self, write_lock: WriteLock | None) -> Record:
         """Return the record with that write lock, or with none."""
         return replace(self, tenure=write_lock)
+
+    def with_list(self, list_id: int) -> Record:
+        """Return the record from which on the copies list their writes, if its disk is tracked and has checksums."""
+        return replace(self, list_id=list_id if self.checksums and self.layout.is_tracked else 0)
 
     @property
     def stores(self) -> tuple[str, ...]:
@@ -124,7 +130,7 @@ class Record:
 
     def deleted(self) -> Record:
         """Return the tombstone of this record: it says that the set is deleted, and has no layers."""
-        emptied = replace(self, layout=Layout(), tenure=None, fetch=None)
+        emptied = replace(self, layout=Layout(), tenure=None, fetch=None, list_id=0)
         return replace(emptied, is_deleted=True, damage="", lost=(), bad_blocks=())
 
 
@@ -158,6 +164,8 @@ class Status:
     """Whether all its regions are checked."""
     lacks_room: bool = False
     """It has refused a write, and its store is still full. Listings leave this out."""
+    list_id: int = field(default=0, metadata=OMITTED_IF_DEFAULT)
+    """The id of its `WriteList`, or 0 if it has none."""
 
     @property
     def needs_tombstone(self) -> bool:

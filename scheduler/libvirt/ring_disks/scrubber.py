@@ -273,8 +273,10 @@ class Scrubber:
 
         def reported(record: Record) -> Record:
             """Return the record with the losses, the counts of blocks, and the pages that a backup must read again."""
-            if misread and record.write_lock is None:  # otherwise its volume adds them
+            if misread and record.write_lock is None:
                 record = replace(record, layout=record.layout.with_written(misread))
+            elif misread:  # its volume adds them. If that crashes first, the copies' lists would lack them.
+                record = replace(record, list_id=0)
             if not record.checksums or record.is_deleted:
                 return record
             return replace(record, lost=losses, bad_blocks=bad_blocks, unverified_count=unverified_count)

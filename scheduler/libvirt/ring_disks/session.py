@@ -33,9 +33,18 @@ from scheduler.libvirt.wire import pack, unpack
 
 _DONE = REPLY.pack(OK, 0)
 _QUERIES = frozenset(
-    (READ, messages.EXTENTS, messages.DIGESTS, messages.CHECK, messages.SUMS, messages.UNCHECKED, messages.STAMPS)
+    (
+        READ,
+        messages.EXTENTS,
+        messages.DIGESTS,
+        messages.CHECK,
+        messages.SUMS,
+        messages.UNCHECKED,
+        messages.STAMPS,
+        messages.WRITTEN,
+    )
 )
-_ALONE = frozenset((messages.HELLO, messages.PROMISE, messages.RECORD, JOIN, FLUSH))
+_ALONE = frozenset((messages.HELLO, messages.PROMISE, messages.RECORD, JOIN, FLUSH, messages.SET_WRITTEN))
 """Earlier replies must not wait for a sync. Only data requests share a `prepare`."""
 _RUN_REQUEST_BYTES_MAX = 64 << 10
 _RUN_LENGTH_MAX = 128
@@ -239,6 +248,8 @@ def _change(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int
         copy.mark_checked(file, offset)
     elif kind == messages.LOSE:
         copy.lose(file, offset, length, tag)
+    elif kind == messages.SET_WRITTEN:
+        copy.set_written(offset, body)
     else:
         raise ValueError(f"a writer sent the unknown request {kind}")
 
@@ -258,4 +269,6 @@ def _query(copy: Copy, kind: int, file: int, offset: int, length: int, tag: int)
         return copy.digest_of_sums(file, offset)
     if kind == messages.UNCHECKED:
         return copy.unchecked()
+    if kind == messages.WRITTEN:
+        return copy.written()
     return copy.stamps(file, offset, length)

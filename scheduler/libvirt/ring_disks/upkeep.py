@@ -34,6 +34,7 @@ from scheduler.libvirt.ring_disks.node import ELECTION_S_MAX, Node, OpenSet
 from scheduler.libvirt.ring_disks.quorum import may_remove
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.store import LocalStore
+from scheduler.libvirt.ring_disks.write_list import ENTRIES_MAX
 
 EVERY_S: Final = 1.0, 10.0
 """Between two rounds: at least, and at most."""
@@ -185,7 +186,10 @@ class Upkeep:
         is_making_progress = writer.is_working and (writer.is_serving or writer.is_equalizing)
         may_change = writer.is_serving and layout.holder in ("", node.host)
         may_use_keys = self._may_use_keys(writer.group)
-        if may_change and may_use_keys and needs_wrapping(layout, node.config.master_id):
+        has_long_lists = opened.volume is not None and opened.volume.written.addition_count >= ENTRIES_MAX
+        if may_change and has_write_lock and has_long_lists:
+            self._start_job(opened, partial(self._store_tracking, opened))
+        elif may_change and may_use_keys and needs_wrapping(layout, node.config.master_id):
             self._start_job(opened, partial(self._wrap_keys, opened))
         elif may_change and has_leftovers and (may_use_keys or not _needs_keys(opened)):
             self._start_job(opened, partial(self._merge, opened))
@@ -203,7 +207,7 @@ class Upkeep:
             node.close(opened)
 
     async def _merge(self, opened: OpenSet) -> None:
-        """Take a set's write lock, which drops a spare layer that was left over, and do its first possible merge."""
+        """Take a set's write lock, which drops a spare layer that was left over, and do its next merges."""
         node = self._node
 
         def report(done: float) -> None:
@@ -217,6 +221,8 @@ class Upkeep:
             async with node.using(opened):
                 volume = await node.claim(opened)
                 await merge(volume, node.pace.turn, report)
+                while volume.layout.downward_merges() and not volume.is_over and not volume.lacks_keys:
+                    await merge(volume, node.pace.turn, report)
         finally:
             opened.converted = None
             node.listing_changed()
@@ -226,6 +232,12 @@ class Upkeep:
         async with self._node.using(opened):
             volume = await self._node.claim(opened)
             await volume.unlock()
+
+    async def _store_tracking(self, opened: OpenSet) -> None:
+        """Store a set's changed blocks in its record, so that the copies begin new lists of their writes."""
+        async with self._node.using(opened):
+            volume = await self._node.claim(opened)
+            await volume.change(lambda layout: layout)
 
     def _may_use_keys(self, group: str) -> bool:
         """Tell whether to try work that needs a set's keys. A host that lacks them must do its other work, or let go."""

@@ -20,17 +20,17 @@ from typing import Protocol, TypeAlias
 
 import trio
 
-from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.hypervisor import Refused, TryAgain
 from scheduler.libvirt.ring_disks.cipher import SectorCipher
 from scheduler.libvirt.ring_disks.findings import in_the_file, on_the_disk
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.keys import DiskKeys
 from scheduler.libvirt.ring_disks.layout import Layout, data_file, map_file
-from scheduler.libvirt.ring_disks.messages import EXTENTS, PAIR
+from scheduler.libvirt.ring_disks.messages import EXTENTS, PAIR, WRITTEN
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, bit_runs, overlaps
 from scheduler.libvirt.ring_disks.stream import Done, Got, Lost, Superseded, ignore
+from scheduler.libvirt.ring_disks.write_list import Slices
 from scheduler.libvirt.ring_disks.writer import Writer
 
 Map: TypeAlias = dict[int, int]
@@ -99,8 +99,10 @@ class Volume:
         """First writes that wait for the next flush. None while no flush for earlier ones is in flight."""
         self._flushing: list[_FirstWrite] = []
         """First writes whose flush is in flight."""
-        self._written: set[int] = set()
-        """The blocks that were written since the layout's tracking was brought up to date."""
+        self.written = Slices(geometry.slice_bytes)
+        """What was written since the layout's tracking was brought up to date."""
+        self._knows_all_writes = True
+        """False if an earlier writer has crashed, and no copy has a list of its writes."""
         self._is_tracked = True
         self.mirrored = (0, 0)
         """The upper and the lower layer of a merge downwards. Writes to the upper one go to both."""
@@ -119,18 +121,35 @@ class Volume:
             if record.write_lock == writer.write_lock:
                 return record
             layout = record.layout
-            if record.write_lock is not None:  # the last writer has not stored which blocks it wrote
+            if record.write_lock is None:
+                record = record.with_list(list_id)
+            elif not record.list_id:  # the last writer has not stored which blocks it wrote, and the copies list none
                 layout = layout.with_written(None)
             return replace(record, layout=replace(layout, spare=0).pruned()).with_write_lock(writer.write_lock)
 
         volume = cls(writer, geometry, keys)
+        list_id = volume._new_list_id()
         record = await writer.change(claimed)
         volume.layout = record.layout
+        volume._is_tracked = record.layout.is_tracked
+        if record.checksums and volume._is_tracked and record.list_id != list_id:
+            await volume._load_written()
         volume._assign_ciphers()
         for layer, parent in record.layout.layers:
             if parent:
                 await volume._load_map(layer)
         return volume
+
+    def _new_list_id(self) -> int:
+        """Return an id for the copies' next list of writes. It differs for each writer and version of the record."""
+        return self.writer.write_lock.token // 2 + self.writer.record.version + 1
+
+    async def _load_written(self) -> None:
+        """Learn from a copy what was written since the tracking was last stored, after a writer has crashed."""
+        try:
+            self.written = Slices.unpacked(self.geometry.slice_bytes, await self.stream.fetch(0, 0, 0, WRITTEN))
+        except Lost:
+            self._knows_all_writes = False
 
     @property
     def is_over(self) -> bool:
@@ -249,7 +268,7 @@ class Volume:
         """
         end = offset + length
         if self._is_tracked:
-            self._written.update(range(offset // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
+            self.written.add(offset, length)
         cipher = self.ciphers.get(layer)
         if cipher is not None and data is not None:
             data = cipher.encrypt(offset, data)
@@ -476,8 +495,9 @@ class Volume:
     async def commit(self, change: Change, *, releases: bool = False) -> None:
         """Store a changed layout in the record, with the blocks written so far, and use it. The volume is quiesced."""
         misread = set(self.writer.scrubber.findings.misread)
-        tracked = self.layout.with_written(sorted(self._written | misread))
-        layout = change(tracked).pruned()
+        tracked = self.layout.with_written(sorted(misread) if self._knows_all_writes else None)
+        layout = change(tracked.with_slices(int(self.written), self.geometry.slice_bytes)).pruned()
+        list_id = self._new_list_id()
         is_held_elsewhere = layout.holder not in ("", self.writer.write_lock.host)
         if is_held_elsewhere or not layout.entries:
             releases = True
@@ -489,7 +509,7 @@ class Volume:
             if record.write_lock != self.writer.write_lock:
                 raise Superseded("the disk has just been deleted")
             write_lock = None if releases else record.write_lock
-            return record.with_layout(layout, self.writer.current).with_write_lock(write_lock)
+            return record.with_layout(layout, self.writer.current).with_write_lock(write_lock).with_list(list_id)
 
         with trio.CancelScope(shield=True):  # requests must not go on while it is open which layer is the top
             await self.writer.change(changed)
@@ -498,9 +518,10 @@ class Volume:
             self.unfetched = None
         self._assign_ciphers()
         self.is_released = releases
-        self._written.clear()
+        self.written = Slices(self.geometry.slice_bytes)
+        self._knows_all_writes = True
         self.writer.scrubber.findings.misread -= misread
-        self._is_tracked = any(entry.tracking is not None for entry in layout.entries)
+        self._is_tracked = layout.is_tracked
         self.maps = {layer: self.maps.get(layer, {}) for layer, parent in layout.layers if parent}
         if releases or self.mirrored not in layout.merges():
             self.mirrored = (0, 0)

@@ -12,6 +12,7 @@ from xml.etree.ElementTree import fromstring
 import pytest
 import trio
 
+from scheduler.drivers.capabilities import Consistency
 from scheduler.drivers.hypervisor import (
     DiskSpec,
     HypervisorError,
@@ -397,6 +398,9 @@ async def test_linux_is_frozen_for_a_snapshot_and_always_thawed(hosts: TestHosts
     host.write_in_guest(DOMAIN, "/root/note", b"never synced by the guest")
     await pool.snapshot_disk("s1-root", "a", "a")
     assert b"never synced by the guest" in await exported(pool, "a")
+    for freeze, consistency in ((False, Consistency.NOT_FROZEN), (True, Consistency.FROZEN)):
+        assert await pool.backups.snapshot_together([("s1-root", "c", "c")], freeze=freeze) is consistency
+    await pool.delete_disk("c")
     for step in itertools.count():
         host.kill_agent()
         host.start_agent(("-m", "tests.support.dying_agent", str(plan)))

@@ -20,14 +20,18 @@ from scheduler.drivers.boot_settings import (
     require_whole,
 )
 from scheduler.drivers.capabilities import Consistency, ReadAt
-from scheduler.drivers.hypervisor import Gone, WrongState
+from scheduler.drivers.hypervisor import Gone, Refused, WrongState
+from scheduler.drivers.replication import RING_SR
+from scheduler.libvirt.agent.storage.tracking import SLICES_PER_BLOCK, unpacked
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
+from scheduler.libvirt.calls.ring import RingMark
 from scheduler.libvirt.calls.servers import ReplaceDisk, SetFirmware
 from scheduler.libvirt.controller.hosts import Hosts
 from scheduler.libvirt.controller.verbs.hardware import HardwareChanges
 from scheduler.libvirt.controller.verbs.volumes import Volumes
 from scheduler.libvirt.machine_types import pinned
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.wire import is_unknown_call
 from scheduler.records.types import Firmware
 
 LIBVIRT: Final = "libvirt"
@@ -62,7 +66,18 @@ class Backups:
 
     async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
         snapshot = await self._hosts.disk(newer)
-        found = await self._hosts.call(self._hosts.host_of_disk(snapshot), ChangedBlocks(snapshot.sr, older, newer))
+        host = self._hosts.host_of_disk(snapshot)
+        if snapshot.sr == RING_SR:
+            call = RingMark(older, newer)
+            try:
+                mark = await self._hosts.call(host, call)
+            except Refused as error:
+                if not is_unknown_call(error, call):
+                    raise
+            else:
+                unit_bytes = BLOCK_BYTES // SLICES_PER_BLOCK if mark.is_in_slices else BLOCK_BYTES
+                return regridded(unpacked(mark.blocks), unit_bytes, block_bytes, snapshot.size_bytes)
+        found = await self._hosts.call(host, ChangedBlocks(snapshot.sr, older, newer))
         return regridded(found, BLOCK_BYTES, block_bytes, snapshot.size_bytes)
 
     @asynccontextmanager

@@ -1,7 +1,6 @@
 """How a process gives a set up, and how the next one takes it. The same steps lend a set and take it back.
 
-Problem: a copy whose connection just breaks is left out and must be repaired. A writer that just ends loses its tracking of
-changed blocks.
+Problem: a copy whose connection just breaks is left out and must be repaired.
 
 Idea: the writer leaves in order first, so that all copies are equal. One on this host releases its write lock, and the next
 process holds an election. One on another host pauses between two epochs, until the copy has arrived.

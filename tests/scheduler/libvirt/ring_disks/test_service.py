@@ -16,7 +16,7 @@ from scheduler.drivers.nbd import NbdClient
 from scheduler.drivers.replication import CopyState
 from scheduler.libvirt.blocks import allocated_blocks
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import nbd, service, upkeep
+from scheduler.libvirt.ring_disks import nbd, service, upkeep, write_list
 from tests.scheduler.libvirt.ring_disks.services import services
 
 DATA = random.Random(1).randbytes(MIB)
@@ -188,9 +188,9 @@ async def test_snapshots_reverts_and_merges(tmp_path):
 
 
 @pytest.mark.medium
-async def test_changed_blocks_outlast_a_restart_and_a_move(tmp_path):
-    """Backups stay incremental unless a writer has crashed."""
-    async with services(tmp_path) as (a, b, _):
+async def test_without_format_5_changed_blocks_outlast_a_restart_and_a_move(tmp_path):
+    """Backups stay incremental unless a writer has crashed. The copies have no file that release 0.4 does not know."""
+    async with services(tmp_path, checksums=False) as (a, b, _):
         await a.create()
         await a.call(ring.TrackRingDisk(await a.find()))
         await a.snapshot("old")
@@ -210,6 +210,7 @@ async def test_changed_blocks_outlast_a_restart_and_a_move(tmp_path):
         await b.snapshot("newest")
         with pytest.raises(Refused, match="lost"):
             await b.call(ring.RingChanges("new", "newest"))
+        assert not list(tmp_path.rglob(write_list.NAME))
 
 
 @pytest.mark.medium

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -27,6 +28,7 @@ from scheduler.libvirt.ring_disks.stamps import Stamps
 from scheduler.libvirt.ring_disks.store import LocalStore
 from scheduler.libvirt.ring_disks.stream import Stream
 from scheduler.libvirt.ring_disks.volume import Volume
+from scheduler.libvirt.ring_disks.write_list import WriteList
 from tests.sim.area import Canary
 from tests.sim.areas.disks.controller import KEY_STEPS
 from tests.sim.world import NO_FOCUS, Focus
@@ -41,6 +43,9 @@ CONVERSION = "a conversion is interrupted"
 CONVERTS = {"checksums": "always", "encryption": "on request", "key steps": {"encrypt": 5}, "step gap": 1.0}
 BLACKOUTS = {"crashes": "all", "power": "fails", "the guest": "is idle"}
 LAZY = {"checksums": "always", "lazy disks": True}
+BACKUPS = "backups meet crashes"
+OFTEN_BACKED_UP = {"checksums": "always", "step gap": 0.5}
+LISTS_IN_THE_DARK = {"the crash": "all lose power"}
 NO_RESERVE = {"the reserve": "is taken", "deleted first": "the oldest"}
 
 
@@ -235,6 +240,19 @@ async def _frees_at_once(real, merge, copied):
     await real(merge, copied)
 
 
+def _has_no_list(real, copy):
+    raise OSError(errno.ENODATA, "it has no list")
+
+
+def _ignores_dirty(real, write_list, list_id, dirty, *, is_intact):
+    real(write_list, list_id, [], is_intact=is_intact)
+
+
+def _cleans_without_the_list(real, copy, idle):
+    with patch.object(copy._list, "sync", _nothing):
+        real(copy, idle)
+
+
 def _never_flushes_by_itself(real, stream, *arguments):
     stream._window = 1 << 20
     real(stream, *arguments)
@@ -292,13 +310,14 @@ CANARIES = (
     _bug("a copy that was away misses a snapshot", 1, Copy, "accept", _keeps_its_layers, (KILL, CUT), "snapshot"),
     _bug(
         "a crash keeps the list of changes",
-        8,
+        7,
         Layout,
         "with_written",
         lambda real, layout, blocks: real(layout, blocks or []),
         (KILL,),
-        "snapshot",
+        "back_up",
         request_gap_s=0.8,
+        also=NO_CHECKSUMS,
     ),
     _bug(
         "a new copy gets no snapshots",
@@ -433,6 +452,21 @@ CANARIES = (
     _bug("a lazy layer is merged", 1, Layout, "merges", _merges_into_a_lazy_layer, (KILL,), also=LAZY),
     _bug("a page counts before it arrives", 1, Fetcher, "_record", _records_unsent_pages, (KILL,), also=LAZY),
     _bug("an outage loses pages", 1, Fetcher, "_insist", _takes_an_outage_for_a_loss, (KILL,), also=LAZY),
+    # Backups
+    _bug("copies list no writes", 1, Copy, "_list_changes", _nothing, (KILL,), "back_up", also=OFTEN_BACKED_UP),
+    _in_episode("a crash loses the changed blocks", 1, Copy, "written", _has_no_list, BACKUPS),
+    _in_episode(
+        "a power cut takes nothing from a list", 1, WriteList, "load", _ignores_dirty, BACKUPS, LISTS_IN_THE_DARK
+    ),
+    _in_episode(
+        "a region is clean before its list is synced",
+        1,
+        Copy,
+        "finish_cleaning",
+        _cleans_without_the_list,
+        BACKUPS,
+        {**LISTS_IN_THE_DARK, "before the crash": "all is idle"},
+    ),
     # Directories
     _in_episode(
         "a replaced directory stays current",

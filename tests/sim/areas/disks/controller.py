@@ -15,6 +15,7 @@ import trio
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import HypervisorError, WrongState
 from scheduler.drivers.replication import Replication
+from scheduler.libvirt.agent.storage.tracking import NO_BITMAP, unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Opening
@@ -28,9 +29,13 @@ from tests.sim.areas.disks.network import OUTSIDE
 from tests.sim.world import Violation
 
 SERVER = "web"
+BASES_MAX = 4
+"""A snapshot is compared with so many earlier ones, as after failed backups."""
+BACKUP_S_MAX = 20.0
 STEPS = {
     "snapshot": 5,
     "delete_snapshot": 4,
+    "back_up": 4,
     "revert": 1,
     "grow": 1,
     "replace": 1,
@@ -171,7 +176,8 @@ class Managed:
         self.is_encrypted = self._ring.config.encrypts
         """Whether it must have a key."""
         self.snapshots: list[Snapshot] = []
-        self._last_snapshot: Snapshot | None = None
+        self._bases: list[Snapshot] = []
+        """The last few snapshots, which may be deleted by now."""
         self.guest: Client
         self._old_guests: list[Client] = []
 
@@ -287,11 +293,21 @@ class Managed:
         await controller.insist(ring.TrackRingDisk(self.disk))
         reading = Reading(self.content)
         await controller.insist(ring.SnapshotRingDisk(self.disk, made))
-        older, newer = self._last_snapshot, Snapshot(made, Content(name, reading.values()), [])
+        bases, newer = self._bases, Snapshot(made, Content(name, reading.values()), [])
         self.snapshots.append(newer)
-        self._last_snapshot = newer
+        self._bases = [*bases[-BASES_MAX + 1 :], newer]
         if is_read:
-            controller.ring.nursery.start_soon(self._back_up, older, newer)
+            controller.ring.nursery.start_soon(self._compare, bases, newer)
+
+    async def back_up(self) -> set[int] | None:
+        """Take a snapshot, compare it with the last ones, and delete it. Return the sectors that count as changed."""
+        bases = self._bases
+        await self.snapshot(is_read=False)
+        changed = None
+        with trio.move_on_after(BACKUP_S_MAX):
+            changed = await self._compare(bases, self.snapshots[-1])
+        await self.delete_snapshot(-1)
+        return changed
 
     async def read(self, snapshot: Snapshot) -> bool:
         """Through any host. False if the tool was stopped."""
@@ -301,18 +317,31 @@ class Managed:
         tool.stop()
         return is_read
 
-    async def _back_up(self, older: Snapshot | None, newer: Snapshot) -> None:
-        if newer not in self.snapshots or not await self.read(newer) or older is None:
-            return
+    async def _compare(self, bases: list[Snapshot], newer: Snapshot) -> set[int] | None:
+        """Read a snapshot, and check its changes since each of the bases. Return those since the last, if known."""
+        if newer not in self.snapshots or not await self.read(newer):
+            return None
+        changed = None
+        for older in bases:
+            changed = await self._changed_sectors(older, newer)
+            if changed is None or newer not in self.snapshots:
+                continue
+            pairs = zip(Reading(older.content).values(), Reading(newer.content).values(), strict=True)
+            for sector, (old, new) in enumerate(pairs):
+                if old.isdisjoint(new) and sector not in changed:
+                    raise Violation(f"sector {sector} has changed from {old} to {new}, but is not in {sorted(changed)}")
+        return changed
+
+    async def _changed_sectors(self, older: Snapshot, newer: Snapshot) -> set[int] | None:
+        counts = self._controller.world.counts
         try:
-            blocks = await self._controller.once(ring.RingChanges(older.disk.disk_id, newer.disk.disk_id))
-        except HypervisorError:
-            return
-        pairs = zip(Reading(older.content).values(), Reading(newer.content).values(), strict=True)
-        for sector, (old, new) in enumerate(pairs):
-            is_missing = old.isdisjoint(new) and sector * SECTOR_BYTES // GEOMETRY.page_bytes not in blocks
-            if is_missing and newer in self.snapshots:
-                raise Violation(f"sector {sector} has changed from {old} to {new}, but the list has only {blocks}")
+            mark = await self._controller.once(ring.RingMark(older.disk.disk_id, newer.disk.disk_id))
+        except HypervisorError as error:
+            counts["backups: the changes are lost"] += str(error) == NO_BITMAP
+            return None
+        counts["backups: the changes are known"] += 1
+        size = (GEOMETRY.slice_bytes if mark.is_in_slices else GEOMETRY.page_bytes) // SECTOR_BYTES
+        return {index * size + at for index in unpacked(mark.blocks) for at in range(size)}
 
     def _forget(self, snapshot: Snapshot) -> None:
         self.snapshots.remove(snapshot)

@@ -84,6 +84,57 @@ class Episode:
         if self._disk.guest.unreadable or self._report().lost:
             raise Violation(f"sectors {sorted(self._disk.guest.unreadable)} fail, and {self._report().lost} is lost")
 
+    # -------------------------------------------------------------------------------------------------------- backups
+
+    async def back_up_through_crashes(self) -> None:
+        """The changes between two backups stay known through any crash. Unless all lose power, they also stay exact."""
+        disk = self._disk
+        if self._draw("a user's snapshot", "none", "none", "stays") == "none":
+            await self._delete_snapshots()
+        await disk.back_up()
+        for _ in range(3):
+            await self._calm.settle()
+            await self._calm.hear_all()
+            write_count = len(disk.content.writes)
+            await self._write_somewhere()
+            if self._draw("before the crash", "writes go on", "writes go on", "all is idle") == "all is idle":
+                await self._calm.wait_until_clean(disk)
+            await self._write_somewhere(waits=False)
+            crash = await self._crash_between_backups()
+            changed = await disk.back_up()
+            if not self._has_checksums:
+                continue
+            if changed is None:
+                raise Violation(f"the changed blocks are not known after this crash: {crash}")
+            size = self._ring.geometry.grain_bytes // SECTOR_BYTES
+            written = {sector // size for write in disk.content.writes[write_count:] for sector in write.sectors}
+            is_exact = crash != "all lose power" and not disk.snapshots  # a repair of a map lists all that it covers
+            if is_exact and not written.issuperset(sector // size for sector in changed):
+                raise Violation(f"the sectors {sorted(changed)} count as changed, but most were not written")
+
+    async def _write_somewhere(self, *, waits: bool = True) -> None:
+        """Write or trim a few sectors. Without `waits`, the writes may still be on their way."""
+        for start in self._random.sample(self._sectors, 3):
+            if waits:
+                await self._disk.guest.write(range(start, start + 1), trims=self._random.random() < 0.4)
+            else:
+                self._disk.guest.begin_write(range(start, start + 1))
+                await trio.sleep(self._random.choice((0.0, 0.002, 0.02)))
+
+    async def _crash_between_backups(self) -> str:
+        """Kill the writer, alone or with all hosts, and go on with a guest that has finished its requests."""
+        crash = self._draw("the crash", "the writer", "all services", "the writer's host", "all lose power")
+        hosts = list(self._ring.hosts.values()) if crash.startswith("all") else [self._disk.guest.host]
+        for host in hosts:
+            host.kill(power_too=crash in ("the writer's host", "all lose power"))
+        if crash == "the writer's host":
+            await self._take_over()
+        for host in hosts:
+            host.start()
+        await self._calm.settle()
+        await self._calm.hear_all()
+        return crash
+
     # --------------------------------------------------------------------------------------------------------- damage
 
     async def rot_in_turn(self) -> None:
@@ -538,6 +589,7 @@ EPISODES: dict[str, Callable[[Episode], Awaitable[None]]] = {
     "one copy is slow": Episode.slow_one_copy,
     "a guest migrates": Episode.hand_over,
     "a host misses a takeover": Episode.miss_a_takeover,
+    "backups meet crashes": Episode.back_up_through_crashes,
     "chown": Episode.chown,
     "drives are changed in turn": Episode.change_drives_in_turn,
     "two drives are lost": Episode.recover,

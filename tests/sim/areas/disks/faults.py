@@ -267,7 +267,18 @@ def _spoils_last_header(folder: CopyFolder, name: str, way: str) -> bool:
 
 _PLAIN_KINDS = (".data", ".data", ".data", "stamps", "header.0", "header.1")
 """The endings of the files that may be damaged. Nothing protects a map before it has checksums."""
-_FILE_KINDS = (*_PLAIN_KINDS, ".data", ".data", ".data", ".map", ".map", ".data.sums", ".data.sums", ".map.sums")
+_FILE_KINDS = (
+    *_PLAIN_KINDS,
+    ".data",
+    ".data",
+    ".data",
+    ".map",
+    ".map",
+    ".data.sums",
+    ".data.sums",
+    ".map.sums",
+    "written",
+)
 KINDS: dict[str, Callable[[Faults, Host], Awaitable[None]]] = {
     "a process is killed": Faults.crash,
     "a machine loses power": partial(Faults.crash, power_too=True),

@@ -24,7 +24,6 @@ from scheduler.libvirt.ring_disks import (
     stamps,
     stream,
     upkeep,
-    volume,
 )
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from tests.sim.areas.disks.calm import Calm, until, within
@@ -149,7 +148,9 @@ def small_limits(
             (speed, "_CELLS", (4, 12)),  # a disk has as few as 20 cells, so more would never be reached
             (upkeep, "CHECK_EVERY_S", check_every_s),
             (merges, "_PAGES_AT_ONCE", 3),
-            (volume, "BLOCK_BYTES", GEOMETRY.page_bytes),
+            (merges, "_SPARSE_SHARE", 1.2),  # or few steps would have two sparse pages
+            (merges, "_WAITING_IN_ORDER_MAX", 1),
+            (upkeep, "ENTRIES_MAX", 20),
         ):
             stack.enter_context(patch.object(owner, name, value))
         yield
