@@ -25,6 +25,8 @@ from scheduler.records.volume.backups import BackupDisk, BackupRecord, BackupSta
 from scheduler.requests.backups import DeleteBackup, RestoreNewVolume
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.requests.volumes import DeleteVolume
+from tests.ringstead.api.console.visitor import new_visitor
+from tests.ringstead.api.support import served_api
 from tests.scheduler.ring_copies import change_disk, silence
 from tests.scheduler.service.test_ring_upkeep import ring_cloud
 from tests.scheduler.spanning import SpanningCloud
@@ -56,13 +58,13 @@ class Site:
 
 
 @asynccontextmanager
-async def running_site(host_count: int = 3) -> AsyncIterator[Site]:
+async def running_site() -> AsyncIterator[Site]:
     objects = MemoryStore()
     contents = (asdict(BackupDisk("source", "old", GIB, "uuid")),)
     source = SourceKind.VOLUME, "source", "old"
     record = BackupRecord("b1", "night", "demo", *source, BackupState.AVAILABLE, 0.0, contents=contents)
     await Repository(objects, "source").write_manifest(Manifest(record, ({},), {}))
-    async with ring_cloud(host_count, backups=objects) as (cloud, driver):
+    async with ring_cloud(3, backups=objects) as (cloud, driver):
         await cloud.controller.tools.database.transact(lambda connection: store.add(connection, record))
         site = Site(cloud, objects)
         create_disk = driver.create_disk
@@ -165,3 +167,18 @@ async def test_it_is_refused_before_the_upgrade_is_finished_and_without_a_ring(a
         with pytest.raises(ServiceError, match="only disks on the ring can start at once"):
             await site.cloud.ask(RESTORE)
         assert (site.pins, site.cloud.pool.disks) == ([], {})
+
+
+@pytest.mark.slow
+async def test_the_console_offers_it(tmp_path) -> None:
+    @asynccontextmanager
+    async def make_cloud(folder, may):
+        async with running_site() as site:
+            yield site.cloud
+
+    async with served_api(tmp_path, make_cloud=make_cloud) as api:
+        member = await new_visitor(api)
+        await member.press("/backups/all", "Restore as new volume", start_now="on")
+        await api.cloud.idle()
+        (disk,) = api.cloud.pool.disks.values()
+        assert disk.replication.fetch.origin.title == "backup night"

@@ -28,9 +28,11 @@ from ringstead.processes.ring_disks import (
 )
 from ringstead.services.controller.control_api import control_operations
 from ringstead.services.controller.figures import ring_families
+from scheduler.drivers.origins import FetchFacts, Origin
 from scheduler.drivers.replication import CopyState, LostRange
 from scheduler.libvirt.calls.ring import CONFIG_FILE, FOLDER
 from scheduler.pools.safety.ring import RingHealth
+from scheduler.requests.storage import ShowRingHealth
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import served_api
 from tests.scheduler.ring_copies import change_disk, ring_cloud, set_copies, silence
@@ -153,3 +155,19 @@ async def test_pages_show_lost_sectors_and_only_administrators_see_the_drive(tmp
             assert "Some disks are damaged" in overview
             for words, text in (("3 bad blocks", page), ("6 bad blocks", overview), ("volume ring repair", overview)):
                 assert (words in text) == (visitor is admin), words
+
+
+@pytest.mark.slow
+async def test_pages_show_how_far_a_disk_has_fetched_its_backup(tmp_path: Path) -> None:
+    """Only administrators learn why it waits, since that may name a host."""
+    async with served_api(tmp_path, make_cloud=ring_cloud) as api:
+        origin = Origin("backup", "source/b1/0", 4 << 20, "backup night")
+        await change_disk(api.cloud, "data", fetch=FetchFacts(origin, 1 << 20, 3 << 20, problem="no store on h2"))
+        member, admin = await new_visitor(api), await new_visitor(api, "demo", "root", admin=True)
+        data = (await api.cloud.volume("data")).record.id
+        for visitor in (member, admin):
+            page = await visitor.read(f"/volumes/show?name={data}")
+            assert "25% of backup night" in page
+            assert ("no store on h2" in page) == (visitor is admin)
+            assert "yes: fetching" in await visitor.read("/volumes")
+        assert "all data has" not in status(await api.cloud.ask(ShowRingHealth())).text
