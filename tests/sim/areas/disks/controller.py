@@ -133,7 +133,7 @@ class Controller:
                 await trio.sleep(self.random.random())
                 await (getattr(disk, step) if disk.guest.is_running else disk.take_over)()
             await disk.guest.read_all()
-            await disk.delete()
+            await disk.delete(as_seen=False)
 
     async def create(self) -> Managed:
         """A disk with a running guest. A failed attempt may leave an unfinished disk."""
@@ -390,12 +390,12 @@ class Managed:
             await self.delete_snapshot()
         await self.guest.write(range(self.disk.size_bytes // SECTOR_BYTES))
 
-    async def delete(self) -> None:
-        """With its snapshots."""
+    async def delete(self, *, as_seen: bool = True) -> None:
+        """With its snapshots. While calls are repeated, a late creation can put another disk in its place."""
         await self.stop()
         while self.snapshots:
             await self.delete_snapshot()
-        await self._controller.insist(ring.DeleteRingDisk(self.disk.disk_id, self.disk))
+        await self._controller.insist(ring.DeleteRingDisk(self.disk.disk_id, self.disk if as_seen else None))
 
     # ----------------------------------------------------------------------------------------------------------- keys
 
