@@ -205,6 +205,14 @@ build/metal/manifest.json: $(wildcard $(shell git ls-files $(PACKAGES) packaging
 build/drivers.qcow2: tests/guests/drivers_image.py build/demo.qcow2 | $(DEV_STAMP)
 	$(BIN)/python -m tests.guests.drivers_image $@
 
+# The VM that reads files from backups, and disks with real file systems for its tests.
+build/file-reader.img: $(addprefix scheduler/backup_files/,image.py bundle.py init)
+	@mkdir -p $(@D)
+	$(PYTHON) -m scheduler.backup_files.image $@
+
+build/guest-disks/3.raw: $(addprefix tests/backup_files/,disks.py fill_disks.py) build/file-reader.img | $(DEV_STAMP)
+	$(BIN)/python -m tests.backup_files.disks $(@D)
+
 build/xen/root.raw: tests/guests/xen/build.py | $(DEV_STAMP)
 	$(BIN)/python -m tests.guests.xen.build $(@D)
 

@@ -31,6 +31,7 @@ from scheduler.drivers.hypervisor import Hypervisor, HypervisorError
 from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import SchedulerError
 from scheduler.leases import handover
+from scheduler.lifecycle.backups.file_readers import FileReaders
 from scheduler.lifecycle.backups.lazy_restores import PinKeeper
 from scheduler.lifecycle.backups.planner import Planner, run_planner
 from scheduler.lifecycle.failover.fencing import Fencer
@@ -139,6 +140,7 @@ class Controller:
         self.watcher = Watcher(tools, servers)
         self.backup_planner = Planner(tools, servers, self.executor)
         self.image_transfers = ImageTransfers(tools)
+        self.file_readers = FileReaders(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)
         self.failover = FailoverKeeper(tools, self.refresher, self.executor)
         self.summaries = Summaries(servers)
@@ -179,6 +181,7 @@ class Controller:
             if self.fencer is not None:
                 nursery.start_soon(self.fencer.run)
             if self.tools.backups is not None:
+                nursery.start_soon(self.file_readers.run)
                 nursery.start_soon(PinKeeper(self.tools).run)
                 nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked, self.backup_planner)
 

@@ -48,10 +48,11 @@ CHANGING: Final = frozenset({
     "database user grant", "database user password", "database user rename", "database user revoke",
     "machine abort", "machine approve", "machine deploy", "machine inspect", "machine join", "machine undeploy",
     "machine check", "machine image", "machine netboot off", "machine netboot on",
-    "backup control resume", "backup control run", "backup encrypt",
+    "backup control resume", "backup control run", "backup encrypt", "backup files-image",
     "key cluster expire", "key cluster finish", "key cluster rotate", "node admit", "node revoke",
     # These hand out keys or access.
     "backup cluster", "database export", "key backup", "node token", "server console",
+    "backup files", "backup get",
 })  # fmt: skip
 ON_THIS_NODE: Final = ("node ", "machine image", "machine netboot ", "key cluster rotate", "key cluster finish")
 """How the commands begin that take no `--data`, because they are about this machine's node."""

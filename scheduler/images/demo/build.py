@@ -131,7 +131,7 @@ def _fill_root(tree: Unpacked, root: Path) -> None:
     shutil.copyfile(GUEST_FILES / "start", root / "usr/sbin/start").chmod(0o755)
     # Xen's GRUB unpacks the kernel of a paravirtualized guest itself, and knows neither LZ4 nor Zstandard.
     (kernel,) = (tree.root / "boot").glob("vmlinuz-*")
-    (root / "boot/vmlinux.gz").write_bytes(gzip.compress(_unpacked_kernel(tree, kernel.read_bytes()), 1))
+    (root / "boot/vmlinux.gz").write_bytes(gzip.compress(unpacked_kernel(tree, kernel.read_bytes()), 1))
 
 
 def make_system(tree: Unpacked, root: Path, programs: Sequence[str]) -> None:
@@ -182,7 +182,7 @@ def pack_initramfs(tree: Unpacked, folder: Path, init: str) -> bytes:
     return run(tree.program("busybox"), "cpio", "-o", "-H", "newc", "-R", "0:0", cwd=folder, given=names.encode())
 
 
-def _unpacked_kernel(tree: Unpacked, image: bytes) -> bytes:
+def unpacked_kernel(tree: Unpacked, image: bytes) -> bytes:
     """The ELF file inside a bzImage. The offsets are those of Linux's x86 boot protocol."""
     offset, length = struct.unpack_from("<II", image, 0x248)
     start = (image[0x1F1] + 1) * SECTOR_BYTES + offset

@@ -75,6 +75,18 @@ def other_release(codename: str, folder: Path) -> list[str]:
     return options
 
 
+def dependency(apt: Sequence[str], package: str, pattern: str) -> str:
+    """Find the dependency of a Debian package that matches `pattern`, and return the pattern's group.
+
+    `apt` are the options that select a release.
+    """
+    dependencies = run("apt-cache", "depends", "--important", *apt, package).decode()
+    found = re.search(f"Depends: {pattern}", dependencies)
+    if found is None:
+        raise BuildError(f"apt does not know the package {package}; run `sudo apt-get update` and try again")
+    return found[1]
+
+
 def with_libraries(packages: Iterable[str], apt: Sequence[str] = ()) -> list[str]:
     """The packages, and the libraries and kernels that they depend on."""
     found: set[str] = set()

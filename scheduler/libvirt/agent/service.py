@@ -18,6 +18,7 @@ from scheduler.libvirt.agent import marks, ring, tpm
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.checks import host as checks
 from scheduler.libvirt.agent.disks import added_storage, backup_data, copying, imports, merging, new_drive, volumes
+from scheduler.libvirt.agent.file_readers import readers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.relay import relay_plan
 from scheduler.libvirt.agent.reports import metrics, report
@@ -65,6 +66,7 @@ HANDLERS: Final[Handlers] = {
     **ports.HANDLERS,
     **power.HANDLERS,
     **programs.HANDLERS,
+    **readers.HANDLERS,
     **report.HANDLERS,
     **ring.HANDLERS,
     **metrics.HANDLERS,
@@ -101,6 +103,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     stalls.watch_stalls,
     tpm.watch_nvram,
     sealing.keep_sealing,
+    readers.keep_readers,
     lambda host: host.runs.keep(),
     lambda host: host.kept.run(),
     lambda host: host.backup_worker.run(),

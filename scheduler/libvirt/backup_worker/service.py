@@ -15,7 +15,7 @@ from scheduler.backups.repository import BackupStore
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import SchedulerError
 from scheduler.libvirt.agent.channel import Channel, Handler, answer
-from scheduler.libvirt.backup_worker import origins, transfers
+from scheduler.libvirt.backup_worker import file_readers, origins, transfers
 from scheduler.libvirt.backup_worker.worker import Worker, WorkerHandlers
 from scheduler.libvirt.wire import Access, Call, first_error
 
@@ -24,6 +24,7 @@ IDLE_S: Final = 600.0
 
 HANDLERS: Final[WorkerHandlers] = {
     **origins.HANDLERS,
+    **file_readers.HANDLERS,
     **transfers.HANDLERS,
 }
 

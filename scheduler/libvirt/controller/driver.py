@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from scheduler.backup_files.verbs import FileReaderVerbs
 from scheduler.backups.host_transfers import TransferVerbs
 from scheduler.drivers.capabilities import ConsoleVerbs, ProgramVerbs, RevertVerbs, SerialVerbs
 from scheduler.drivers.changes import ChangeVerbs
@@ -41,6 +42,7 @@ from scheduler.libvirt.controller.verbs.changes import Changes
 from scheduler.libvirt.controller.verbs.checks import Checks
 from scheduler.libvirt.controller.verbs.consoles import Consoles, SerialPorts
 from scheduler.libvirt.controller.verbs.fabric import HostFabric
+from scheduler.libvirt.controller.verbs.file_readers import FileReaders
 from scheduler.libvirt.controller.verbs.hardware import HardwareChanges
 from scheduler.libvirt.controller.verbs.imports import Imports
 from scheduler.libvirt.controller.verbs.metrics import Metrics
@@ -83,6 +85,7 @@ class LibvirtPool:
         self.consoles: ConsoleVerbs = Consoles(self.hosts)
         self.serial_ports: SerialVerbs = SerialPorts(self.hosts)
         self.programs: ProgramVerbs = Programs(self.hosts)
+        self.file_readers: FileReaderVerbs = FileReaders(self.hosts)
         self.networking = BridgeNetworking(self.hosts, self.fabric)
         self.task_marks = TaskMarks(self.hosts)
         self.checks: CheckVerbs = Checks(

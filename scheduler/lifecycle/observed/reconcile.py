@@ -24,6 +24,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
+from scheduler.backup_files.verbs import CLAIM_PREFIX
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.drivers.stalls import Ending
@@ -438,7 +439,7 @@ def _is_busy(state: CloudState, disk: DiskFacts) -> bool:
 
 def _claims(state: CloudState) -> Iterable[Difference]:
     for claim in state.claims:
-        if claim.owner in state.busy:
+        if claim.owner in state.busy or claim.owner.startswith(CLAIM_PREFIX):  # file readers have their own sweep
             continue
         owner: ServerRecord | VolumeRecord | None = state.servers.get(claim.owner) or state.volumes.get(claim.owner)
         pool = ""

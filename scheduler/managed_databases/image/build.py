@@ -9,7 +9,6 @@ PostGIS is an option, because its libraries are large. The JIT compiler is left 
 
 from __future__ import annotations
 
-import re
 import shutil
 import sys
 import tempfile
@@ -78,14 +77,14 @@ def build(
         scratch = Path(name)
         report("downloading Debian's packages")
         apt: list[str] = []
-        own = _dependency(apt, "postgresql", r"postgresql-(\d+)")
+        own = packages.dependency(apt, "postgresql", r"postgresql-(\d+)")
         if major not in ("", own):
             if major not in RELEASES:
                 choices = " or ".join(sorted({own, *RELEASES}))
                 raise BuildError(f"PostgreSQL {major} can't be built; choose {choices}")
             apt = packages.other_release(RELEASES[major], scratch / "apt")
             own = major
-        python = _dependency(apt, "python3-minimal", r"(python3\.\d+)-minimal")
+        python = packages.dependency(apt, "python3-minimal", r"(python3\.\d+)-minimal")
         wanted = {*demo.GUEST_PACKAGES, *demo.TOOL_PACKAGES, *PACKAGES} - {"dropbear-bin", "openssh-client"}
         wanted |= {f"postgresql-{own}", f"postgresql-client-{own}", f"{python}-minimal", f"lib{python}-stdlib"}
         extensions = _extensions(own, postgis)
@@ -132,18 +131,6 @@ def _optional_packages(apt: list[str], major: str, extensions: tuple[str, ...]) 
     if run("apt-cache", "search", "--names-only", *apt, "^tzdata-legacy$"):
         wanted.add("tzdata-legacy")
     return wanted
-
-
-def _dependency(apt: list[str], package: str, pattern: str) -> str:
-    """Find the dependency of a Debian package that matches `pattern`, and return the pattern's group.
-
-    `apt` are the options that select a release.
-    """
-    dependencies = run("apt-cache", "depends", "--important", *apt, package).decode()
-    found = re.search(f"Depends: {pattern}", dependencies)
-    if found is None:
-        raise BuildError(f"apt does not know the package {package}; run `sudo apt-get update` and try again")
-    return found[1]
 
 
 def _fill_root(tree: Unpacked, root: Path) -> None:

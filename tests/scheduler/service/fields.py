@@ -62,6 +62,7 @@ PLAIN = """
     host_name hypervisor cpu_vendor cpu_model cpu_features
     member_project member_status ImportImage.url
     NewImport.name disk_bus nic_model Machine.name Machine.source firmware firmware_state Machine.notes fingerprint
+    Question.after Question.prefix
     Disk.key Disk.label Disk.bus Nic.network Nic.model
     mark settings_json buckets ShowBucket.name CheckBucket.name PutBucket.name DeleteBucket.name
     ShowBucketKey.name PutBucketKey.name DeleteBucketKey.name

@@ -48,7 +48,7 @@ TABS: Final = (
     Link("All backups", "/backups/all"),
     Link("Schedules", "/backups/schedules"),
 )
-_VERBS: Final = ("new-server", "new-volume", "into-server", "into-volume", "verify", "delete")
+_VERBS: Final = ("files", "new-server", "new-volume", "into-server", "into-volume", "verify", "delete")
 
 
 @routes.page("/backups", "Backups", cloud("backup.status"), menu=Menu("Compute", "clock", 50))
@@ -102,7 +102,7 @@ async def _table(visit: Visit, project: str, source: str = "") -> Table[BackupRe
     def offers(backup: BackupRecord, path: str) -> bool:
         if path.endswith("delete"):
             return backup.locked_until_s <= now_s
-        if path.endswith("verify"):
+        if path.endswith(("verify", "files")):
             return backup.state in (BackupState.AVAILABLE, BackupState.DAMAGED)
         return backup.state is BackupState.AVAILABLE and (backup.source_kind is SourceKind.SERVER or "volume" in path)
 

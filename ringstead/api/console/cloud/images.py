@@ -22,6 +22,7 @@ from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes, cloud
 from ringstead.api.console.frame.view import Badge, Done, Field, Form, Meter, Page, Refused, Size, Table, Time
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.image_transfer import Download, uploaded_pieces
+from scheduler.backup_files import bundle
 from scheduler.errors import RequestError, ServiceError
 from scheduler.images.download import Checksum, is_url, public_part
 from scheduler.images.publishers import CATALOGUE, SOURCE_CHECKSUM, cloud_image
@@ -52,7 +53,7 @@ def _named(visit: Visit) -> tuple[str, str]:
 @routes.page("/images", "Images", cloud("image.list"), menu=Menu("Compute", "square-3-stack-3d", 30))
 async def images(visit: Visit) -> Page:
     def offers(image: ImageRecord, path: str) -> bool:
-        if path == "/servers/create" and is_database_image(image):
+        if path == "/servers/create" and not things.is_for_servers(image):
             return False
         if path in ("/servers/create", "/images/download"):
             return image.state is ImageState.READY
@@ -66,6 +67,7 @@ async def images(visit: Visit) -> Page:
             "State": lambda one: (
                 Badge("deactivated", "warn") if one.is_deactivated else things.state_badge(one.state),
                 Badge("for databases") if is_database_image(one) else "",
+                Badge("for reading backups") if bundle.PROPERTY in one.properties else "",
                 one.fault,
             ),
             "Format": lambda one: one.upload_format or one.format,

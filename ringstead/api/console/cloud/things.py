@@ -27,12 +27,13 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from ringstead_common.counts import count_text
+from scheduler.backup_files import bundle
 from scheduler.formats.public_names import zone_label
 from scheduler.managed_databases.datastores import is_database_image
 from scheduler.networks.operations.fabric import cluster_fabric
 from scheduler.pools.links import Pools
 from scheduler.records.applications.databases import DatabasePart
-from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
+from scheduler.records.types import Firmware, ImageRecord, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.requests.base import Request
 from scheduler.requests.databases import ListDatabaseParts
 from scheduler.requests.hosts import ListZones
@@ -79,6 +80,11 @@ class Owned(Protocol):
 
 def key_of(record: Owned) -> dict[str, str]:
     return {"name": record.id, "project": record.project}
+
+
+def is_for_servers(image: ImageRecord) -> bool:
+    """Tell whether to offer an image for new servers. Those of databases and file readers are of no use there."""
+    return not is_database_image(image) and bundle.PROPERTY not in image.properties
 
 
 def link(record: Owned, path: str) -> Link:
@@ -232,7 +238,7 @@ async def flavor_choices(visit: Visit, *, with_disk: bool = True) -> Choices:
 async def image_choices(visit: Visit) -> Choices:
     """The newest disk image first. Those of databases are left out: they have no login, and run no user data."""
     images = sorted(await visit.ask(ListImages(project_of(visit))), key=lambda one: (one.is_iso, -one.created_s))
-    usable = [one for one in images if one.state is ImageState.READY and not one.hidden and not is_database_image(one)]
+    usable = [one for one in images if one.state is ImageState.READY and not one.hidden and is_for_servers(one)]
     return {one.id: f"{one.name} (ISO)" if one.is_iso else one.name for one in usable}
 
 

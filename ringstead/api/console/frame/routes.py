@@ -84,17 +84,21 @@ class Route:
     bulk: bool = False
     takes_file: bool = False
     """The body is the form's file, which the handler streams. The other fields are in the query."""
+    audited: bool = False
+    """A page whose every request goes into the audit log, as those of actions do."""
 
     def allows(self, visit: Visit) -> bool:
         return self.rule is PUBLIC or (visit.signed_in and self.rule.allows(visit))
 
 
 class Routes(list[Route]):
-    def page(self, path: str, title: str, rule: Rule, *, menu: Menu | None = None) -> Callable[[P], P]:
+    def page(
+        self, path: str, title: str, rule: Rule, *, menu: Menu | None = None, audited: bool = False
+    ) -> Callable[[P], P]:
         """GET: a page, or any response, such as a download. It changes nothing."""
 
         def add(handler: P) -> P:
-            self.append(Route("page", path, title, rule, handler, menu))
+            self.append(Route("page", path, title, rule, handler, menu, audited=audited))
             return handler
 
         return add

@@ -136,13 +136,17 @@ class ConsoleApp:
                 visit.extend(await _form_fields(visit))
             if route.kind == "action":
                 return self._response(visit, await _audited(route, visit))
-        _check_rule(route, visit)
         if route.kind == "action":
+            _check_rule(route, visit)
             form = await route.form(visit) if callable(route.form) else route.form or Form()
             return json_response(
                 {"html": Renderer(self._routes(visit), visit).render("form.html", route=route, form=form)}
             )
-        answer = await route.handler(visit)
+        if route.audited:
+            answer = await _audited(route, visit)
+        else:
+            _check_rule(route, visit)
+            answer = await route.handler(visit)
         if isinstance(answer, Page):
             answer = await self._finish(visit, self._all, answer)
         return self._response(visit, answer)
@@ -201,7 +205,7 @@ async def _form_fields(visit: Visit) -> list[tuple[str, str]]:
 
 
 async def _audited(route: Route, visit: Visit) -> Answer:
-    """Run an action and record it. Attempts to sign in that the rate limit refuses would only flood the log."""
+    """Run a route and record it. Attempts to sign in that the rate limit refuses would only flood the log."""
     status, message = 499, "The connection was closed before the outcome was known."
     try:
         _check_rule(route, visit)

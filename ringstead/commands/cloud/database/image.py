@@ -33,7 +33,7 @@ def image(session: Session, version: str, file: str | None, postgis: bool | None
     Run it again to get Debian's updates. `database upgrade` then moves an instance to the newer image, unless
     that lacks an extension that the instance has.
     """
-    from ringstead.commands.cloud.image.image_upload import Steps, Upload, scratch_folder, upload
+    from ringstead.commands.cloud.image.image_upload import Steps, Upload, free_name, scratch_folder, upload
     from scheduler.images.demo.packages import BuildError
     from scheduler.managed_databases.guest_protocol import ENGINE_PROPERTY, VERSION_PROPERTY
     from scheduler.managed_databases.image import build
@@ -57,7 +57,7 @@ def image(session: Session, version: str, file: str | None, postgis: bool | None
             first = f"{build.ENGINE}-{version}"
             if POSTGIS in features.extensions:
                 first += f"-{POSTGIS}"
-            name = _free_name(first, taken)
+            name = free_name(first, taken)
             properties = {ENGINE_PROPERTY: build.ENGINE, VERSION_PROPERTY: version, **features.properties()}
             wanted = Upload(name, file, "qcow2", None, "", properties, build.MEMORY_MIB)
             answer = upload(wanted, session.data, session.config, quiet=session.as_json)
@@ -66,16 +66,6 @@ def image(session: Session, version: str, file: str | None, postgis: bool | None
     finally:
         progress.clear()
     finish(session, answer, "image", wait=True, as_json=session.as_json)
-
-
-def _free_name(wanted: str, taken: set[str]) -> str:
-    """Return `wanted`, or the first of `wanted-2`, `wanted-3` and so on that is not taken."""
-    name = wanted
-    number = 1
-    while name in taken:
-        number += 1
-        name = f"{wanted}-{number}"
-    return name
 
 
 COMMANDS: Final = (image,)

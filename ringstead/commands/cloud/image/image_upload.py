@@ -87,6 +87,16 @@ def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> R
     return answer
 
 
+def free_name(wanted: str, taken: set[str]) -> str:
+    """Return `wanted`, or the first of `wanted-2`, `wanted-3` and so on that is not taken."""
+    name = wanted
+    number = 1
+    while name in taken:
+        number += 1
+        name = f"{wanted}-{number}"
+    return name
+
+
 def _check(wanted: Upload) -> Checksum | None:
     """Raise UsageError for what can be refused before a byte is read. Return the parsed checksum, if one was given."""
     if is_url(wanted.source) and wanted.checksum is None:

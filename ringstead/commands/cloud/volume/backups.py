@@ -15,6 +15,7 @@ from ringstead.commands.cloud.printing import ColumnsOf, show_list
 from ringstead.commands.cloud.resources import Pairs, delete_command, list_command, show_command
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.volume.backup_encrypt import encrypt
+from ringstead.commands.cloud.volume.backup_files import files, files_image, get
 from ringstead.commands.cloud.volume.backup_list import list_, stored_text
 from ringstead.commands.cloud.volume.backup_recover import recover
 from ringstead.commands.cloud.volume.backup_replicate import compare, replicate
@@ -86,9 +87,10 @@ _lock_option = click.option(
 
 @click.group(
     cls=Group,
-    commands=[list_, backup_cluster, control, encrypt, replicate, compare, recover],
+    commands=[list_, backup_cluster, control, encrypt, replicate, compare, recover, files, get, files_image],
     sections={
         "Back up and restore": "create list show restore delete schedule",
+        "Single files": "files get files-image",
         "Check": "status verify scan",
         "Second site": "encrypt replicate compare recover",
         "Control data": "control cluster",

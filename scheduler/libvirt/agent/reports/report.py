@@ -20,6 +20,7 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import MIB
 from scheduler.libvirt.agent.reports.foreign import with_devices
 from scheduler.libvirt.agent.ring import ring_of, service_address
+from scheduler.libvirt.calls.file_readers import DOMAIN_PREFIX
 from scheduler.libvirt.calls.host import AwaitChange, Describe, DescribeChanges, ReportChanges, SetEnabled
 from scheduler.libvirt.model import Guest, Report, SrReport, Vm, VmReport
 from scheduler.libvirt.nvram import holds_tpm, lost_tpm
@@ -88,6 +89,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
     domains = await host.libvirt.call(read_domains, host.libvirt.connection)
     vms, overhead_bytes = list(host.vms), await host.overhead_bytes()
     ours = before | {vm.uuid for vm in vms}
+    ours |= {uuid for uuid, each in domains.items() if each.name.startswith(DOMAIN_PREFIX)}  # they have claims
     total, free = await memory_of(host, domains)
     facts = HostFacts(
         host.uuid,

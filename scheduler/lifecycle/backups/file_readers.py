@@ -1,0 +1,213 @@
+"""Places the VMs that read files from backups, limits their number, and keeps their claims.
+
+Problem: a reader needs a host's memory. But it ends by itself, with its agent or its host, and nobody is told.
+
+Idea: its claim is all that the controller stores. The claim's owner names the backup, so any controller finds the host.
+The host ends the reader, and a periodic job releases the claims that have none.
+
+Invariant: the claim is taken before the reader starts, and released after it has ended, or its host has fallen silent.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+from sqlalchemy import Connection, select
+
+from scheduler.backup_files import bundle
+from scheduler.backup_files.model import Question, Reply
+from scheduler.backup_files.verbs import CLAIM_PREFIX, MEMORY_MIB, FileReaderVerbs, ReaderSpec, file_reader_verbs
+from scheduler.claims.tables import CLAIMS
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, TryAgain
+from scheduler.errors import NoValidHost
+from scheduler.placement.request import Flavor, ServerRequest
+from scheduler.pools.placement_requests import memory_claim_mib
+from scheduler.records import store
+from scheduler.records.types import ImageRecord, ImageState
+from scheduler.records.volume.backups import BackupRecord
+from scheduler.tasks.tools import Tools
+from scheduler.transactions.operations import WrongStateForThis
+
+PROJECT_READERS_MAX: Final = 2
+HOST_READERS_MAX: Final = 4
+HOSTS_TRIED_MAX: Final = 3
+IN_USE_S: Final = 2.0
+"""A reader that was asked so recently is taken to be between two parts of a download."""
+SWEEP_S: Final = 30.0
+LIST_S_MAX: Final = 5.0
+NO_IMAGE: Final = (
+    "reading a backup's files needs an image; an administrator builds it with `ringstead backup files-image`"
+)
+NO_HOST: Final = (
+    "reading a backup's files needs a libvirt host with QEMU, and none is up; "
+    "restore a disk with `backup restore --new-volume`, and attach it to a server"
+)
+
+
+@dataclass(frozen=True)
+class _Claimed:
+    """A reader's claim. `project` is that of the backup, and empty if that is deleted."""
+
+    backup_id: str
+    project: str
+    host_id: str
+
+
+def newest_image(connection: Connection) -> ImageRecord | None:
+    """Return the image that readers boot. Only the cloud's own images count, never a project's."""
+    ready = store.all_of(connection, ImageRecord, project="", state=ImageState.READY)
+    usable = [each for each in ready if each.properties.get(bundle.PROPERTY) == bundle.FORMAT]
+    return max(usable, key=lambda each: (each.created_s, each.id), default=None)
+
+
+def _read_claims(connection: Connection) -> list[_Claimed]:
+    """Return the claims of all readers. Their owners are a range of the table's key."""
+    owner = CLAIMS.c.owner
+    in_range = (owner >= CLAIM_PREFIX, owner < f"{CLAIM_PREFIX}z", owner.startswith(CLAIM_PREFIX))
+    found = []
+    for name, host_id in connection.execute(select(owner, CLAIMS.c.host_id).where(*in_range)).all():
+        backup_id = name.removeprefix(CLAIM_PREFIX)
+        backup = store.find(connection, BackupRecord, backup_id)
+        found.append(_Claimed(backup_id, backup.project if backup else "", host_id))
+    return found
+
+
+class FileReaders:
+    """The readers of all pools."""
+
+    def __init__(self, tools: Tools) -> None:
+        self._tools = tools
+        self._claiming = trio.Lock()
+        self._asking: Counter[str] = Counter()
+        """By backup: the questions under way. Their readers may be about to start."""
+
+    async def ask(self, backup: BackupRecord, question: Question) -> Reply:
+        """Ask the backup's reader, and start one if it has none. Raises SchedulerError and HypervisorError."""
+        if not self._hosts():
+            raise WrongStateForThis(NO_HOST)
+        image = await self._tools.database.look_up(newest_image)
+        if image is None:
+            raise WrongStateForThis(NO_IMAGE)
+        spec = ReaderSpec(backup.source_id, backup.id, len(backup.disks), image.checksum)
+        failed: list[str] = []
+        with self._in_use(backup.id):
+            while True:
+                host_id, verbs = await self._place(backup, failed)
+                try:
+                    return await verbs.ask(host_id, spec, self._tools.images.source(image), question)
+                except NextHost:
+                    await self._release(backup.id)
+                    failed.append(host_id)
+                    if len(failed) == HOSTS_TRIED_MAX or self._hosts().keys() <= set(failed):
+                        raise
+
+    @contextmanager
+    def _in_use(self, backup_id: str) -> Iterator[None]:
+        self._asking[backup_id] += 1
+        try:
+            yield
+        finally:
+            self._asking -= Counter([backup_id])
+
+    def _hosts(self) -> dict[str, FileReaderVerbs]:
+        """Return the hosts that can run a reader now, each with its pool's verbs."""
+        offered = (file_reader_verbs(link.hypervisor) for link in self._tools.pools.links.values())
+        return {host_id: verbs for verbs in offered if verbs is not None for host_id in verbs.hosts()}
+
+    async def _place(self, backup: BackupRecord, failed: Collection[str]) -> tuple[str, FileReaderVerbs]:
+        """Return the host that is claimed for the backup's reader. Claim one if none is, or that one is down."""
+        tools = self._tools
+        async with self._claiming:
+            hosts = self._hosts()
+            claims = await tools.database.look_up(_read_claims)
+            for own in (each for each in claims if each.backup_id == backup.id):
+                if own.host_id in hosts and own.host_id not in failed:
+                    return own.host_id, hosts[own.host_id]
+                await self._release(backup.id)
+            if not tools.has_format_5():
+                raise WrongStateForThis("a backup's files can be read after `ringstead upgrade finish` on every node")
+            others = [each for each in claims if each.backup_id != backup.id]
+            others = await self._make_room(backup.project, others, hosts.keys() - set(failed))
+            host_id = await self._book(backup, _with_room(hosts.keys() - set(failed), others))
+            return host_id, hosts[host_id]
+
+    async def _make_room(self, project: str, claims: list[_Claimed], hosts: Collection[str]) -> list[_Claimed]:
+        """End an idle reader if a limit is reached, and return the claims that remain. Raises TryAgain."""
+        rivals = [each for each in claims if each.project == project]
+        if len(rivals) >= PROJECT_READERS_MAX:
+            refusal = (
+                f"project {project} is reading the files of {len(rivals)} other backups; try again when one is done"
+            )
+        elif hosts and not _with_room(hosts, claims):
+            rivals = [each for each in claims if each.host_id in hosts]
+            refusal = "all hosts are busy reading the files of other backups; try again later"
+        else:
+            return claims
+        idle_s = await self._idle_times(rivals)
+        idlest = max(rivals, key=lambda each: idle_s.get(each, float("inf")))
+        if idle_s.get(idlest, IN_USE_S) < IN_USE_S or self._asking[idlest.backup_id]:
+            raise TryAgain(refusal)
+        if idlest in idle_s and (verbs := self._hosts().get(idlest.host_id)) is not None:
+            await verbs.stop(idlest.host_id, idlest.backup_id)
+        await self._release(idlest.backup_id)
+        return await self._make_room(project, [each for each in claims if each != idlest], hosts)
+
+    async def _book(self, backup: BackupRecord, hosts: frozenset[str]) -> str:
+        """Claim a reader's memory on one of these hosts, outside any quota, and return that host."""
+        if not hosts:
+            raise WrongStateForThis(NO_HOST)
+        tools, owner = self._tools, CLAIM_PREFIX + backup.id
+        request = ServerRequest(owner, "", Flavor("file reader", memory_claim_mib(MEMORY_MIB, 1), 1), host_ids=hosts)
+        try:
+            await tools.database.block(lambda: tools.chooser.book(request, f"{owner}.{tools.new_id()}"))
+        except NoValidHost as error:
+            raise NextHost(
+                f"reading a backup's files needs {MEMORY_MIB} MiB and a vCPU on a libvirt host, and none has room"
+            ) from error
+        for claim in await tools.database.block(lambda: tools.claims.of(owner)):
+            if claim.host is not None:
+                return claim.host.host_id
+        raise TryAgain("the file reader's claim was released by another controller; try again")
+
+    async def _release(self, backup_id: str) -> None:
+        await self._tools.database.block(lambda: self._tools.claims.release([CLAIM_PREFIX + backup_id]))
+
+    async def _idle_times(self, claims: Collection[_Claimed]) -> dict[_Claimed, float]:
+        """Return how long each claim's reader has been idle. A claim without a reader that answers is left out."""
+        hosts = self._hosts()
+        found: dict[tuple[str, str], float] = {}
+
+        async def ask(host_id: str) -> None:
+            with trio.move_on_after(LIST_S_MAX), suppress(HypervisorError):
+                for reader in await hosts[host_id].running(host_id):
+                    found[reader.backup_id, host_id] = reader.idle_s
+
+        async with trio.open_nursery() as nursery:
+            for host_id in sorted({each.host_id for each in claims} & hosts.keys()):
+                nursery.start_soon(ask, host_id)
+        return {each: found[key] for each in claims if (key := (each.backup_id, each.host_id)) in found}
+
+    async def sweep(self) -> None:
+        """Release the claims whose readers have ended. A host that is cut off ends its readers by itself."""
+        async with self._claiming:
+            claims = await self._tools.database.look_up(_read_claims)
+            unused = [each for each in claims if not self._asking[each.backup_id]]
+            running = await self._idle_times(unused)
+            for claim in unused:
+                if claim not in running:
+                    await self._release(claim.backup_id)
+
+    async def run(self) -> None:
+        """Sweep until cancelled."""
+        await self._tools.jobs.repeat("file-readers", self.sweep, SWEEP_S, pause_first=True)
+
+
+def _with_room(hosts: Collection[str], claims: Collection[_Claimed]) -> frozenset[str]:
+    """Return those of the hosts that may run another reader."""
+    counts = Counter(each.host_id for each in claims)
+    return frozenset(host_id for host_id in hosts if counts[host_id] < HOST_READERS_MAX)

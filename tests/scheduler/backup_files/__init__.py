@@ -1,0 +1,1 @@
+"""Single files from backups: the parts that need no VM."""

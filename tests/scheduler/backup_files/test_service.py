@@ -1,0 +1,139 @@
+"""The controller's side of file readers: rights, places, limits and claims. The hosts' side is a stand-in."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ringstead.api.core import rights
+from scheduler.backup_files import bundle
+from scheduler.backup_files.model import Question, Reply
+from scheduler.backup_files.verbs import CLAIM_PREFIX, MEMORY_MIB, ReaderSpec, RunningReader
+from scheduler.drivers.hypervisor import ImageSource, NextHost
+from scheduler.errors import ErrorKind, ServiceError
+from scheduler.lifecycle.backups import file_readers
+from scheduler.lifecycle.backups.file_readers import FileReaders
+from scheduler.records import store
+from scheduler.records.types import ImageRecord
+from scheduler.requests.backup_files import ReadBackupFiles
+from scheduler.requests.images import RegisterImage
+from scheduler.service.service import Caller
+from tests.scheduler.site import MIB, Site, running_site
+
+pytestmark = pytest.mark.slow
+
+IMAGE = RegisterImage("reader", "raw", MIB, MIB, "reader", "md5", properties={bundle.PROPERTY: bundle.FORMAT})
+
+
+class Hosts:
+    """`FileReaderVerbs` for the hosts of a simulated pool. `readers` has each one's host and idle time, by backup."""
+
+    def __init__(self, site: Site) -> None:
+        link = site.tools.pools.links["p2"]
+        link.hypervisor.file_readers = self
+        self.live = {host.uuid for host in link.inventory.hosts}
+        self.broken: set[str] = set()
+        self.readers: dict[str, tuple[str, float]] = {}
+
+    def hosts(self) -> frozenset[str]:
+        return frozenset(self.live)
+
+    async def ask(self, host_id: str, spec: ReaderSpec, image: ImageSource, question: Question) -> Reply:
+        if host_id in self.broken:
+            raise NextHost("the file reader does not start")
+        self.readers[spec.backup_id] = (host_id, 0.0)
+        return Reply(problem="no such file", is_missing=True) if question.path == "/none" else Reply(question.path)
+
+    async def running(self, host_id: str) -> tuple[RunningReader, ...]:
+        return tuple(RunningReader(key, idle_s) for key, (host, idle_s) in self.readers.items() if host == host_id)
+
+    async def stop(self, host_id: str, backup_id: str) -> None:
+        del self.readers[backup_id]
+
+
+def read(name: str = "one", path: str = "/etc", project: str = "demo") -> ReadBackupFiles:
+    return ReadBackupFiles(name, project, Question(path))
+
+
+def claimed(site: Site) -> dict[str, str]:
+    """The host of each reader's claim, by backup."""
+    claims = [each for each in site.tools.claims.all() if each.owner.startswith(CLAIM_PREFIX)]
+    assert all(each.host.memory_mib >= MEMORY_MIB and not each.project for each in claims)
+    return {each.owner.removeprefix(CLAIM_PREFIX): each.host.host_id for each in claims}
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Site]:
+    async with running_site(tmp_path, rights.may) as made:
+        made.tools.images.objects |= {"reader": b"", "ours": b""}
+        await made.volume("data")
+        await made.backup("one", volume="data")
+        yield made
+
+
+async def test_what_is_missing_is_named(site: Site) -> None:
+    """A libvirt host, the cloud's own image, a finished upgrade, a sensible path, and a member's rights."""
+    assert "needs a libvirt host with QEMU" in await site.refused(read())
+    Hosts(site)
+    image = await site.ask(IMAGE)
+    with site.engine.begin() as connection:
+        store.change(connection, ImageRecord, image.id, project="demo")
+    assert "`ringstead backup files-image`" in await site.refused(read())
+    await site.ask(replace(IMAGE, name="ours", object_name="ours"))
+    readers = site.controller.file_readers
+    site.controller.file_readers = FileReaders(replace(site.tools, has_format_5=lambda: False))
+    assert "after `ringstead upgrade finish`" in await site.refused(read())
+    site.controller.file_readers = readers
+    assert "no NUL" in await site.refused(read(path="/\\x00"))
+    assert "name a file system" in await site.refused(ReadBackupFiles("one", "demo", Question("/", is_download=True)))
+    for caller, request, kind in (
+        (rights.Reader("rita", "demo"), read(), ErrorKind.FORBIDDEN),
+        (Caller("mallory", "other"), read(), ErrorKind.FORBIDDEN),
+        (Caller("mallory", "other"), read(project="other"), ErrorKind.NOT_FOUND),
+    ):
+        with pytest.raises(ServiceError) as caught:
+            await site.service.ask(caller, request)
+        assert (caught.value.kind, claimed(site)) == (kind, {})
+    assert (await site.service.ask(Caller("alice", "demo"), read())).path == "/etc"
+    assert await site.refused(read(path="/none")) == "no such file"
+
+
+async def test_the_claim_follows_the_reader(site: Site) -> None:
+    """A new controller finds it. It moves when its host fails, and goes when the reader has ended."""
+    hosts = Hosts(site)
+    await site.ask(IMAGE)
+    await site.ask(read())
+    ((backup_id, first),) = claimed(site).items()
+    site.controller.file_readers = FileReaders(site.tools)
+    await site.controller.file_readers.sweep()
+    await site.ask(read())
+    assert (claimed(site), await site.leftovers()) == ({backup_id: first}, [])
+    hosts.broken.add(first)
+    await site.ask(read())
+    assert claimed(site) == {backup_id: hosts.readers[backup_id][0]} != {backup_id: first}
+    hosts.readers.clear()
+    await site.controller.file_readers.sweep()
+    assert claimed(site) == {}
+    hosts.broken |= hosts.live
+    assert (await site.refused(read()), claimed(site)) == ("the file reader does not start", {})
+
+
+@pytest.mark.parametrize("limit", ["PROJECT_READERS_MAX", "HOST_READERS_MAX"])
+async def test_an_idle_reader_makes_room(site: Site, monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+    """While all are in use, a further backup is refused."""
+    monkeypatch.setattr(file_readers, "PROJECT_READERS_MAX", 9)
+    monkeypatch.setattr(file_readers, limit, 2)
+    hosts = Hosts(site)
+    hosts.live = {min(hosts.live)}
+    await site.ask(IMAGE)
+    two, three = [await site.backup(name, volume="data") for name in ("two", "three")]
+    await site.ask(read("one"))
+    await site.ask(read("two"))
+    assert "reading the files of" in await site.refused(read("three"))
+    hosts.readers[two.id] = (min(hosts.live), 60.0)
+    await site.ask(read("three"))
+    assert claimed(site).keys() == hosts.readers.keys()
+    assert (len(hosts.readers), two.id in hosts.readers, three.id in hosts.readers) == (2, False, True)
