@@ -28,7 +28,7 @@ _NUMBER_MAX: Final = (1 << 63) - 1
 _ID_MAX: Final = (1 << 32) - 1
 _TIME_S_MAX: Final = 253_402_128_000
 """The end of the year 9999, in every time zone."""
-_PROBLEM_CHARS_MAX: Final = 1000
+_SENTENCE_CHARS_MAX: Final = 1000
 
 
 class BadReply(Exception):
@@ -114,8 +114,9 @@ def decode_reply(text: bytes, content: bytes) -> Reply:
             pieces=_pieces(_list(fields, "pieces"), content),
             is_folder=_field(fields, "is_folder", False),
             has_more=_field(fields, "has_more", False),
-            problem=_problem(fields),
+            problem=_sentence(fields, "problem"),
             is_missing=_field(fields, "is_missing", False),
+            warning=_sentence(fields, "warning"),
         )
     except (ValueError, RecursionError):
         raise BadReply("its reply makes no sense") from None
@@ -156,13 +157,14 @@ def _name(fields: object, name: str) -> str:
     return names.escape(raw)
 
 
-def _problem(fields: object) -> str:
-    return names.escape(_field(fields, "problem", "")[:_PROBLEM_CHARS_MAX].encode(errors="surrogateescape"))
+def _sentence(fields: object, name: str) -> str:
+    return names.escape(_field(fields, name, "")[:_SENTENCE_CHARS_MAX].encode(errors="surrogateescape"))
 
 
 def _file_system(fields: object) -> FileSystem:
     texts = (_name(fields, "name"), _name(fields, "kind"), _name(fields, "label"))
-    return FileSystem(*texts, _number(fields, "size_bytes"), _number(fields, "disk_number"), _problem(fields))
+    numbers = (_number(fields, "size_bytes"), _number(fields, "disk_number"))
+    return FileSystem(*texts, *numbers, _sentence(fields, "problem"))
 
 
 def _entry(fields: object) -> Entry:
@@ -176,7 +178,7 @@ def _entry(fields: object) -> Entry:
         gid=_number(fields, "gid", _ID_MAX),
         modified_s=min(max(_field(fields, "modified_s", 0), 0), _TIME_S_MAX),  # a real file can have any date
         target=_name(fields, "target"),
-        problem=_problem(fields),
+        problem=_sentence(fields, "problem"),
     )
 
 

@@ -83,6 +83,7 @@ class Reply:
     path            the whole path of what was found, after following links
     is_folder       in a listing: the entries are inside `path`. Otherwise the one entry is `path` itself
     problem         why there is no answer; with `is_missing`, the backup has nothing at the path
+    warning         why the answer may be out of date
     is_pending      the reader is starting or still working; ask the same again
     fetched_bytes   what the reader has fetched from the object store since it started
     """
@@ -95,5 +96,6 @@ class Reply:
     has_more: bool = False
     problem: str = ""
     is_missing: bool = False
+    warning: str = ""
     is_pending: bool = False
     fetched_bytes: int = 0

@@ -17,6 +17,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -40,16 +41,29 @@ class Saver:
         self._folders: list[tuple[int, Entry]] = []
         """The open folders that lead to the present entry."""
         self._file: int | None = None
+        self._too_long: tuple[bytes, ...] = ()
+        """The last place whose name this machine has refused. Those of NTFS and FAT can have over 255 bytes."""
 
     def write(self, piece: Piece) -> None:
         """Write the next piece. A file that turns out to be unreadable is removed again."""
+        place = place_of(piece.entry.name)
+        if self._too_long and place[: len(self._too_long)] == self._too_long:
+            return
+        try:
+            self._write(piece, place)
+        except OSError as error:
+            if error.errno != errno.ENAMETOOLONG or not place:
+                raise
+            self._too_long = place
+            self.skipped.append(Piece(replace(piece.entry, problem="its name is too long for this machine")))
+
+    def _write(self, piece: Piece, place: tuple[bytes, ...]) -> None:
         entry = piece.entry
-        place = place_of(entry.name)
         self._leave_folders(len(place))
         parent = self._folders[-1][0] if place else self._root
         name = place[-1] if place else _CONTENT.encode()
         if why_skipped(piece):
-            self.skipped.append(piece)
+            self.skipped.append(replace(piece, data=b""))
             if self._file is not None:
                 self._close_file()
                 os.unlink(name, dir_fd=parent)

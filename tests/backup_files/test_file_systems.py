@@ -91,7 +91,7 @@ def fetch(ask: Ask, path: str, target: Path) -> Saver:
     with saving(target) as saver:
         while download.question is not None:
             reply = ask(download.question)
-            assert not reply.problem
+            assert (reply.problem, reply.warning) == ("", "")
             for piece in download.take(reply):
                 saver.write(piece)
     return saver
@@ -194,6 +194,19 @@ def test_missing_and_damaged_disks_are_explained(tmp_path: Path) -> None:
         problem = ask(Question(PATHS["btrfs"])).problem
         assert problem.startswith("/disk1-part5: it can't be mounted (BTRFS error"), problem
         assert ask(Question("/etc")).entries[0].name == "hostname"
+
+
+def test_an_ntfs_whose_log_cannot_be_replayed_is_read_with_a_warning(tmp_path: Path) -> None:
+    """Only Windows writes a real log. This one begins with a restart page that makes no sense."""
+    with DISKS[1].open("rb") as file:
+        volume = bytearray(os.pread(file.fileno(), 32 << 20, 1 << 20))
+    log_at = volume.index(b"\xff" * (64 << 10))
+    log_at += -log_at % 4096
+    volume[log_at : log_at + 4096] = b"RSTR".ljust(4096, b"\1")
+    (path := tmp_path / "ntfs.raw").write_bytes(volume)
+    with reader(tmp_path, [FileDisk(path)]) as ask:
+        reply = ask(Question("/disk1/files"))
+    assert (len(reply.entries), reply.warning.partition(",")[0]) == (2, "the log of /disk1 could not be replayed")
 
 
 def test_a_small_file_of_a_large_disk_fetches_little(tmp_path: Path) -> None:

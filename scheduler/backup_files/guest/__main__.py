@@ -22,7 +22,8 @@ def answer(file_systems: Mapping[str, FileSystem], question: Json) -> tuple[Json
             reply, content = files.batch(path, question["after"], question["offset"])
         else:
             reply, content = files.listing(path, question["after"], question["prefix"]), b""
-        return {"path": files.shown(path), **reply}, content
+        shown = files.shown(path)
+        return {"path": shown, "warning": file_systems[shown.split("/")[1]].warning, **reply}, content
     except ReadError as error:
         return {"problem": str(error), "is_missing": isinstance(error, NoSuchPath)}, b""
     except OSError as error:

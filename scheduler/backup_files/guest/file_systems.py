@@ -44,8 +44,8 @@ _LVM_SETTINGS: Final = (
 )
 _ENVIRONMENT: Final = {"PATH": "/usr/sbin:/usr/bin", "DM_DISABLE_UDEV": "1"}
 """There is no udev, so the device mapper's tools must make the device files."""
-_NTFS_UNCLEAN: Final = 15
-"""The exit code of `ntfs-3g.probe` for a volume whose log has changes."""
+_NTFS_UNCLEAN: Final = (14, 15)
+"""The exit codes of `ntfs-3g.probe` for a volume that Windows had in use. Since Windows 8, it counts as hibernated."""
 
 
 class ReadError(Exception):
@@ -87,6 +87,8 @@ class FileSystem:
         self.disk_number = disk_number
         self.further: list[FileSystem] = []
         """The other devices of a Btrfs."""
+        self.warning = ""
+        """Why its files may be out of date, once it is mounted."""
         self._device = device
         self._is_writable = not disk_number
         self._folder = ""
@@ -123,8 +125,8 @@ class FileSystem:
         options = "ro,nodev,nosuid,noexec" + _OPTIONS[self.kind]
         if self.kind == "ntfs":
             run("modprobe", "fuse")
-            if _try("ntfs-3g.probe", "--readwrite", device).returncode == _NTFS_UNCLEAN:
-                run("ntfsrecover", "--sync", device)  # ntfs-3g itself ignores the log
+            if not _replay_ntfs_log(device):
+                self.warning = f"the log of /{self.name} could not be replayed, so its latest changes may be missing"
             run("ntfs-3g", "-o", options, device, folder)
             return folder
         options += "".join(f",device={each.writable_device()}" for each in self.further)
@@ -132,6 +134,13 @@ class FileSystem:
         if _try("mount", "-t", self.kind, "-o", options, device, folder).returncode:
             raise ReadError(_kernel_complaint())
         return folder
+
+
+def _replay_ntfs_log(device: str) -> bool:
+    """Apply an NTFS's log, which ntfs-3g itself ignores. Return False if that fails."""
+    if _try("ntfs-3g.probe", "--readwrite", device).returncode not in _NTFS_UNCLEAN:
+        return True
+    return not _try("ntfsrecover", "--sync", "--kill-fast-restart", device).returncode
 
 
 def _kernel_complaint() -> str:

@@ -184,6 +184,23 @@ def test_a_file_that_fails_half_way_is_left_out(tmp_path: Path) -> None:
         [chunk for piece in pieces for chunk in archive.chunks(piece)]
 
 
+def test_too_long_a_name_is_left_out(tmp_path: Path) -> None:
+    """So is what is below it. The rest is saved."""
+    name = "€" * 100
+    with saving(tmp_path / "saved") as saver:
+        for piece in (
+            TOP,
+            folder(name),
+            file(f"{name}/a"),
+            file(f"{name}x", b"da"),
+            file(f"{name}x", b"ta", 2),
+            file("😀"),
+        ):
+            saver.write(piece)
+    assert [each.entry.name for each in saver.skipped] == [name, f"{name}x"]
+    assert tree_of(tmp_path / "saved") == {Path("😀"): b"data"}
+
+
 def test_an_archive_names_what_it_lacks() -> None:
     """It has no device and no set-user-id bit."""
     archive = Archive(b"d")

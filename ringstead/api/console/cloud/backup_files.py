@@ -54,7 +54,7 @@ async def browse(visit: Visit) -> Page:
             buttons.append(Button(DOWNLOAD, _place(backup, reply.path), "Download as tar"))
     return Page(
         title,
-        [block],
+        [Notice(f"Note: {reply.warning}.", "warn"), block] if reply.warning else [block],
         subtitle=(f"Backup of {backup.source_name}, taken", Time(backup.created_s)),
         buttons=buttons,
         crumbs=[Link("Backups", "/backups/all"), *crumbs],

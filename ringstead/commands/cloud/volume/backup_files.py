@@ -47,6 +47,8 @@ class _Reader:
         """Return the reply, however long the reader takes."""
         while (reply := self._session.send(ReadBackupFiles(*self._backup, question), typed=True)).is_pending:
             self._progress.show("waiting for the VM that reads the backup")
+        if reply.warning:
+            self._progress.note_once(reply.warning, "warning")
         self.path = reply.path
         self.fetched_bytes = reply.fetched_bytes
         return reply
