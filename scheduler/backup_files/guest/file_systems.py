@@ -19,7 +19,7 @@ from scheduler.backup_files.guest.protocol import ENTRIES_MAX, SERIAL_PREFIX
 SECTOR_BYTES: Final = 512
 OVERLAY_BYTES: Final = 1 << 30
 """The size of each overlay's sparse file. The size of /overlays limits their sum."""
-_INSTEAD: Final = "restore the disk with `backup restore --new-volume`"
+_INSTEAD: Final = "restore the disk as a new volume"
 _OPTIONS: Final = {
     "ext2": "",
     "ext3": "",

@@ -28,9 +28,7 @@ LINKS_MAX: Final = 40
 _GET_FLAGS: Final = 0x80086601
 _ENCRYPTED: Final = 0x800
 """`FS_IOC_GETFLAGS` and `FS_ENCRYPT_FL` of linux/fs.h."""
-_FSCRYPT: Final = (
-    "it is encrypted with fscrypt; restore the disk with `backup restore --new-volume`, and unlock it there"
-)
+_FSCRYPT: Final = "it is encrypted with fscrypt; restore the disk as a new volume, and unlock it there"
 _KINDS: Final = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
 _NAME_CHARS_MAX: Final = JSON_BYTES_MAX // 24
 """The sum of the names in a reply. JSON takes up to 12 bytes for a character."""

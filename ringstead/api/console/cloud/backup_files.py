@@ -12,7 +12,20 @@ from starlette.responses import Response, StreamingResponse
 
 from ringstead.api.console.cloud.things import key_of, target
 from ringstead.api.console.frame.routes import Routes, cloud
-from ringstead.api.console.frame.view import Block, Button, Cell, Code, Link, Notice, Page, Refused, Size, Table, Time
+from ringstead.api.console.frame.view import (
+    Badge,
+    Block,
+    Button,
+    Cell,
+    Code,
+    Link,
+    Notice,
+    Page,
+    Refused,
+    Size,
+    Table,
+    Time,
+)
 from ringstead.api.console.frame.visit import Visit
 from scheduler.backup_files import names
 from scheduler.backup_files.archive import Archive, Content
@@ -90,7 +103,7 @@ def _entries(backup: BackupRecord, reply: Reply) -> Table[Entry]:
             return Link(one.name, DOWNLOAD, place(one), "document")
         if one.kind is EntryKind.LINK:
             return Link(one.name, BROWSE, place(one), "link"), f"→ {one.target}"
-        return one.name, one.problem or "device, pipe or socket"
+        return one.name, Badge(one.problem, "warn") if one.problem else Badge("device, pipe or socket")
 
     return Table(
         sorted(reply.entries, key=lambda one: one.kind is not EntryKind.FOLDER),
