@@ -26,6 +26,7 @@ MESSAGES = sorted((each["message"] for each in RECORDED), key=lambda each: each[
 """Deletions come last, so that the other messages find what they name."""
 FIRST_ANSWER = {"keypairs": [{"name": "mine", "id": "k1"}], "pools": [{"name": "p1", "id": "p1"}]} | {
     "servers": [],
+    "sources": [],
     "srs": [],
     "used": {"routers": 0, "floating_ips": 0},
 }

@@ -72,16 +72,13 @@ def list_(session: Session, is_unfolded: bool, by_source: bool, **where: str | N
         _show_sources(session, _sources(session, request))
         return
     try:
-        sources = [] if session.as_json else _sources(session, request)
+        sources = _sources(session, request)
     except OldController:
         sources = []
     count = sum(each["count"] for each in sources)
-    if count <= UNFOLDED_MAX or is_unfolded:
-        backups = _in_pages(
-            request, lambda page: session.send(page)["backups"], lambda one: (one["created_s"], one["id"])
-        )
-        _show_backups(session, backups)
-        _note_sizes(sources)
+    if count <= UNFOLDED_MAX or is_unfolded or session.as_json:
+        _show_backups(session, _every_backup(session, request, count))
+        _note_sizes([] if session.as_json else sources)
     elif len(sources) == 1 or request.source:
         _show_backups(session, session.send(replace(request, newest=UNFOLDED_MAX))["backups"])
         _note_sizes(sources)
@@ -94,6 +91,13 @@ def list_(session: Session, is_unfolded: bool, by_source: bool, **where: str | N
 def every_record(controller: Controller) -> list[BackupRecord]:
     """Return the backups of all projects, the oldest first. Raises RingsteadError."""
     return _in_pages(ListBackups(), lambda page: controller.send(page, typed=True), lambda one: (one.created_s, one.id))
+
+
+def _every_backup(session: Session, request: ListBackups, count: int) -> list[BackupJson]:
+    """Return all backups that a request lists, of which there are about `count`."""
+    if count <= PAGE_COUNT:
+        return session.send(request)["backups"]
+    return _in_pages(request, lambda page: session.send(page)["backups"], lambda one: (one["created_s"], one["id"]))
 
 
 def _in_pages(

@@ -96,17 +96,18 @@ async def test_a_long_list_is_folded_unless_all_is_asked_for(lists: Lists, monke
 
 async def test_a_controller_of_the_last_release_lists_all(lists: Lists, monkeypatch: pytest.MonkeyPatch) -> None:
     """It knows neither pages nor sources."""
-    decode = wire._converter(strict=True).structure
+    converter = wire._converter
 
     class Earlier:
         def structure(self, fields: dict[str, object], kind: type) -> object:
             if "newest" in fields or kind.__name__ == "ListBackupSources":
                 raise wire.UnknownToController("the controller has no such thing")
-            return decode(fields, kind)
+            return converter(strict=True).structure(fields, kind)
 
     await lists.add("web", 201)
-    monkeypatch.setattr(wire, "_converter", lambda strict: Earlier())
+    monkeypatch.setattr(wire, "_converter", lambda strict: Earlier() if strict else converter(strict=False))
     assert len(first_words(await lists.run("list"))) == 201
+    assert len(await trio.to_thread.run_sync(backup_list.every_record, Controller(lists.folder, None))) == 201
 
 
 async def test_a_schedule_keeps_hourly_backups_and_warns_of_a_long_lock(lists: Lists) -> None:
