@@ -119,7 +119,7 @@ def prune_due_s(schedules: Sequence[ScheduleRecord], of_source: Sequence[BackupR
     """Return from when on a source needs a prune, given the schedules that cover it and all its backups.
 
     A prune reads all of the source's manifests, and holds up its backups. So under a frequent schedule it waits for
-    the backups that expire in FREQUENT_S, or until no backup has been made for that long.
+    the backups that expire in FREQUENT_S, or until no backup has been made, or a debt has waited, for that long.
     """
     marked_count = sum(each.state is BackupState.DELETING for each in of_source)
     debts_s = [each.blocks_locked_until_s for each in of_source if each.state is BackupState.DELETED]
@@ -128,7 +128,9 @@ def prune_due_s(schedules: Sequence[ScheduleRecord], of_source: Sequence[BackupR
     if every_s >= FREQUENT_S or marked_count * every_s >= FREQUENT_S:
         return due_s
     made_s = (each.created_s for each in of_source if not is_future(each.created_s, now_s))
-    return max(due_s, max(made_s, default=0.0) + FREQUENT_S)
+    quiet_s = max(made_s, default=0.0) + FREQUENT_S
+    overdue_s = min(debts_s, default=math.inf) + FREQUENT_S
+    return max(due_s, min(quiet_s, overdue_s))
 
 
 def expired(
@@ -208,5 +210,12 @@ def problem(schedules: Sequence[ScheduleRecord], backups: Sequence[BackupRecord]
         return f"backup {last.name}: {last.state.value}: {last.fault}"
     if tested.test_fault:
         return f"the test restore of {tested.name} failed: {tested.test_fault}"
-    late = [each.name for each in schedules if now_s - last.created_s > 2 * each.every_s]
-    return f"schedule {late[0]} is more than one interval behind" if late else wrong_date
+    for schedule in schedules:
+        # Beside another schedule it has other locks or another retention, so only its own backups count.
+        own = [each for each in ended if each.schedule_id == schedule.id] if len(schedules) > 1 else []
+        newest = max(own, key=lambda each: each.created_s, default=last)
+        if newest.state is not BackupState.AVAILABLE:
+            return f"backup {newest.name}: {newest.state.value}: {newest.fault}"
+        if now_s - newest.created_s > 2 * schedule.every_s:
+            return f"schedule {schedule.name} is more than one interval behind"
+    return wrong_date

@@ -35,7 +35,7 @@ from scheduler.lifecycle.backups import boot_test, damage, description, usage
 from scheduler.lifecycle.backups.export import export_trees, read_disk_id
 from scheduler.lifecycle.backups.list_export import COPY_SHARE as COPY_SHARE
 from scheduler.lifecycle.backups.list_export import export_lists, newest_manifest
-from scheduler.lifecycle.backups.operations import Source, repository_of, scratch_id, snapshot_id
+from scheduler.lifecycle.backups.operations import Source, queue_of, repository_of, scratch_id, snapshot_id
 from scheduler.lifecycle.backups.pruning import PRUNE_AGAIN_S as PRUNE_AGAIN_S
 from scheduler.lifecycle.backups.pruning import prune_backups as prune_backups
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
@@ -50,6 +50,7 @@ from scheduler.tasks.machine import DONE, FAILED, Event, step, until_done
 from scheduler.tasks.task_data.backups import BackupData, BackupProgress, NewBackupData, PruneData, VerifyData
 from scheduler.tasks.task_kinds import TaskKind
 from scheduler.tasks.tools import Change, Job, Outcome
+from scheduler.transactions.operations import TransactionContext
 
 FAILURES_KEPT: Final = 3
 """Records of a schedule's failed backups of one source."""
@@ -241,11 +242,22 @@ async def fail_backup(job: Job) -> Outcome:
 # -------------------------------------------------------------------------------------------------------------- checking
 
 
-async def _damaged(job: Job, manifest: Manifest | None, error: Damaged) -> Outcome:
-    """Record that the task's backup is damaged, and so are those that share the block."""
-    changes = [_change(job.data(BackupData).backup, state=BackupState.DAMAGED, fault=str(error))]
-    if manifest is not None and isinstance(error, damage.DamagedDisk):
-        changes.append(partial(damage.mark_damaged, await damage.sharing_damage(job.tools, manifest, error.places)))
+def _damaged(job: Job, manifest: Manifest | None, error: Damaged) -> Outcome:
+    """Record that the task's backup is damaged, and have the backups found that share the block.
+
+    That is done in the queue of new backups, since the one that is being made may share it too.
+    """
+    backup_id = job.data(BackupData).backup
+    changes = [_change(backup_id, state=BackupState.DAMAGED, fault=str(error))]
+    if manifest is not None and manifest.has_trees and isinstance(error, damage.DamagedDisk):
+        queue = queue_of(manifest.record.source_id)
+        data = VerifyData(backup=backup_id, scratch="", damaged_disk=error.disk_id, damaged_block=error.index)
+
+        def follow_up(connection: Connection) -> None:
+            transaction = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)
+            transaction.submit("backup-verify", queue, job.task.project, **data)
+
+        changes.append(follow_up)
     return Outcome(Event.IMPOSSIBLE, str(error), changes=changes)
 
 
@@ -255,13 +267,18 @@ def _verified(job: Job, **more: Any) -> Outcome:
 
 
 async def verify_backup(job: Job) -> Outcome:
-    """Read every block of the backup."""
+    """Read every block of the backup, or one damaged block in all backups of its source."""
+    data = job.data(VerifyData)
+    if data.damaged_disk:
+        found_in = await read_manifest(job, certain=True)
+        faults = await damage.sharing_damage(job.tools, found_in, {data.damaged_disk: [data.damaged_block]})
+        return Outcome(changes=[partial(damage.mark_damaged, faults)])
     manifest = None
     try:
         manifest = await read_manifest(job, certain=True)
         await damage.verify(job.tools, manifest, job.progress)
     except Damaged as error:
-        return await _damaged(job, manifest, error)
+        return _damaged(job, manifest, error)
     return _verified(job)
 
 
@@ -281,7 +298,7 @@ async def restore_for_test(job: Job) -> Outcome:
         # A restore reads from any replica, which proves nothing about a majority.
         await damage.verify(job.tools, manifest, job.progress)
     except Damaged as error:
-        return await _damaged(job, manifest, error)
+        return _damaged(job, manifest, error)
     notices = (_TEST_NOTE + result,) if result else ()
     note = "; ".join(filter(None, (await _own_note(job), *notices)))
     outcome = _verified(job, tested_s=job.tools.now_s(), test_fault="", note=note)

@@ -25,7 +25,8 @@ class DamagedDisk(Damaged):
 
     def __init__(self, disk_id: str, damage: Damage) -> None:
         super().__init__(damage.reason)
-        self.places = {disk_id: (damage,)}
+        self.disk_id = disk_id
+        self.index = damage.index
 
 
 async def verify(tools: Tools, manifest: Manifest, progress: Progress) -> None:
@@ -37,7 +38,7 @@ async def verify(tools: Tools, manifest: Manifest, progress: Progress) -> None:
             raise DamagedDisk(disk.disk_id, damage)
 
 
-async def sharing_damage(tools: Tools, found_in: Manifest, places: Mapping[str, Sequence[Damage]]) -> dict[str, str]:
+async def sharing_damage(tools: Tools, found_in: Manifest, places: Mapping[str, Sequence[int]]) -> dict[str, str]:
     """Check these blocks, by disk id, in the source's other available backups. Return the faults, by backup id."""
     if not found_in.has_trees or not any(places.values()):
         return {}
@@ -65,10 +66,10 @@ class _Checker:
         self._reader = reader
         self._errors: dict[Block, Damaged | None] = {}
 
-    async def check(self, tree: Tree, places: Sequence[Damage]) -> None:
+    async def check(self, tree: Tree, indexes: Sequence[int]) -> None:
         """Raise Damaged if one of these blocks of a disk can't be read."""
-        for place in places:
-            block = await self._reader.block(tree, place.index)
+        for index in indexes:
+            block = await self._reader.block(tree, index)
             if block not in self._errors:
                 try:
                     await self._reader.data(block)

@@ -116,7 +116,9 @@ class _Export:
             needs_sweep=was_repeated or (self._share.ends_round and not self._is_full),
         )
         manifest = await self._lock(manifest)
-        places = {disk.disk_id: each.damage for disk, each in zip(disks, stored, strict=True)}
+        places = {
+            disk.disk_id: [block.index for block in each.damage] for disk, each in zip(disks, stored, strict=True)
+        }
         return Exported(manifest, await damage.sharing_damage(self._job.tools, manifest, places))
 
     async def _store(self, index: int, progress: Progress) -> StoredTree:

@@ -34,6 +34,7 @@ from scheduler.records.volume.backups import BackupRecord, BackupState, Schedule
 from scheduler.sql import statements
 from scheduler.tasks import tasks
 from scheduler.tasks.task_data.backups import Planned
+from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.tools import Tools
 from scheduler.transactions.operations import TransactionContext
 
@@ -180,7 +181,8 @@ class _Round:
         self._slots = Slots()
         self._prune_count = 0
         self._test_counts: Counter[str] = Counter()
-        for task in self._open_tasks:
+        self._asked_counts: Counter[str] = Counter()
+        for task in sorted(self._open_tasks, key=lambda each: each.id):
             self._count(task)
 
     def run(self, *, expire: bool, looks_max: int | None = None) -> None:
@@ -206,15 +208,30 @@ class _Round:
                 self.has_started = True
 
     def _count(self, task: TaskRecord) -> None:
-        """Note what an open task occupies."""
+        """Note what an open task occupies. One that waits behind another of its source occupies nothing."""
+        if task.subject in self._busy:
+            self._test_counts[task.project] += task.kind == "backup-test"
+            return
         self._busy.add(task.subject)
         is_waiting = task.not_before_s > self._now_s
         self._prune_count += task.kind == "backup-prune" and not is_waiting
         self._test_counts[task.project] += task.kind == "backup-test"
-        if task.kind in _TRANSFERS and (source := self._source(source_of_queue(task.subject))) is not None:
+        if task.kind not in _TRANSFERS or not self._takes_slot(task):
+            return
+        if (source := self._source(source_of_queue(task.subject))) is not None:
             is_short = Planned.of(task.data).is_short and self._now_s - task.created_s < slots.SHORT_S_MAX
             transfer = self._transfer(source, is_test=task.kind == "backup-test", is_short=is_short)
             self._slots.take(transfer._replace(is_waiting=is_waiting))
+
+    def _takes_slot(self, task: TaskRecord) -> bool:
+        """Tell whether a transfer is counted. Of the backups that a project has asked for by hand, only a few are."""
+        if task.kind == "backup-test" or Planned.of(task.data).is_short:
+            return True
+        backup = store.find(self._connection, BackupRecord, Uses.of(task.data).backup)
+        if backup is not None and backup.schedule_id:
+            return True
+        self._asked_counts[task.project] += 1
+        return self._asked_counts[task.project] <= slots.ASKED_COUNTED_MAX
 
     def _source(self, source_id: str) -> Source | None:
         return self._agenda.sources.get(source_id) or self._stored_source(source_id)

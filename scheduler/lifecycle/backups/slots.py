@@ -10,7 +10,7 @@ run for a minute.
 Rejected: one queue in the order of deadlines. A running transfer can't be put aside, so the long ones would still collect
 all slots.
 
-Invariant: only schedules wait for a slot. A backup that somebody asks for starts at once, and is counted.
+Invariant: only schedules wait for a slot. A backup that somebody asks for starts at once.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from typing import Final, NamedTuple
 SHORT_S_MAX: Final = 60.0
 LONG_IN_CONTROLLER_MAX: Final = 4
 PRUNES_MAX: Final = 8
+ASKED_COUNTED_MAX: Final = 1
+"""How many of a project's manual backups take a slot. With more, it could stop the schedules of other projects."""
 
 
 class Limit(NamedTuple):

@@ -151,7 +151,7 @@ async def backup_problems(tools: Tools, facts: CloudFacts) -> list[tuple[ServerR
         if len(found) >= SUBJECTS_MAX:
             found.append((source, ""))
             continue
-        backups = await tools.database.read_cached(_backups_of, source.id, facts.now_s // 60 * 60)
+        backups = await tools.database.read_cached(_backups_of, source.id, tuple(covering), facts.now_s // 60 * 60)
         if text := _quota_problem(facts, source, covering) or policy.problem(covering, backups, facts.now_s):
             found.append((source, text))
     return found
@@ -164,9 +164,12 @@ def _suspects(facts: CloudFacts) -> Iterator[tuple[ServerRecord | VolumeRecord, 
             by_key.setdefault((schedule.project, key), []).append(schedule)
     for source in facts.records.servers + facts.records.volumes:
         keys = (source.id, *source.tags) if isinstance(source, ServerRecord) else (source.id,)
-        covering = [schedule for key in keys for schedule in by_key.get((source.project, key), ())]
+        covering = list(dict.fromkeys(each for key in keys for each in by_key.get((source.project, key), ())))
         summary = facts.other.backups.get(source.id, BackupSummary(0.0, has_failed=False))
         is_late = summary.good_s and any(facts.now_s - summary.good_s > 2 * each.every_s for each in covering)
+        for schedule in covering if len(covering) > 1 else ():
+            own = facts.other.backups.get(f"{source.id}/{schedule.id}")
+            is_late = is_late or (own and (own.has_failed or facts.now_s - own.good_s > 2 * schedule.every_s))
         if summary.has_failed or is_late or _quota_problem(facts, source, covering):
             yield source, covering
 
@@ -176,8 +179,10 @@ def _quota_problem(facts: CloudFacts, source: ServerRecord | VolumeRecord, cover
     return facts.other.over_backup_quota.get(source.project, "") if is_scheduled else ""
 
 
-def _backups_of(connection: Connection, source_id: str, now_s: float) -> list[BackupRecord]:
-    return latest.telling_backups(connection, {source_id}, now_s).get(source_id, [])
+def _backups_of(
+    connection: Connection, source_id: str, covering: Sequence[ScheduleRecord], now_s: float
+) -> list[BackupRecord]:
+    return latest.telling_backups(connection, {source_id}, {source_id: covering}, now_s).get(source_id, [])
 
 
 def _read_other(connection: Connection) -> OtherRecords:
@@ -211,15 +216,28 @@ def _read_other(connection: Connection) -> OtherRecords:
 
 
 def _backup_summaries(connection: Connection) -> dict[str, BackupSummary]:
-    """Sum up the backups of the servers and volumes that exist. Each query follows an index."""
+    """Sum up the backups of the servers and volumes that exist, by their ids.
+
+    Where schedules may overlap, each one's backups of a source are summed up too, as `SOURCE/SCHEDULE`. Only that query
+    follows no index.
+    """
     columns = BACKUPS.c
     good_s: dict[str, float] = {}
     for table in (SERVERS, VOLUMES):
         is_good = (columns.state == BackupState.AVAILABLE.value) & (columns.source_id == table.c.id)
         newest = select(func.max(columns.created_s)).where(is_good).scalar_subquery()
         good_s |= {key: time_s for key, time_s in connection.execute(select(table.c.id, newest)) if time_s is not None}
-    bad = connection.execute(select(columns.source_id, columns.created_s).where(columns.state.in_(latest.BAD)))
-    failed = {key for key, time_s in bad if time_s > good_s.get(key, 0.0)}
+    pair = columns.source_id, columns.schedule_id
+    projects = [each.project for each in store.all_of(connection, ScheduleRecord, paused=False)]
+    if len(set(projects)) < len(projects):
+        newest_of_pair = select(*pair, func.max(columns.created_s)).where(columns.state == BackupState.AVAILABLE.value)
+        rows_of_pairs = connection.execute(newest_of_pair.group_by(*pair))
+        good_s |= {f"{source_id}/{schedule_id}": time_s for source_id, schedule_id, time_s in rows_of_pairs}
+    failed = set()
+    for source_id, schedule_id, time_s in connection.execute(
+        select(*pair, columns.created_s).where(columns.state.in_(latest.BAD))
+    ):
+        failed.update(key for key in (source_id, f"{source_id}/{schedule_id}") if time_s > good_s.get(key, 0.0))
     tests = select(columns.source_id, columns.state, columns.test_fault).where(columns.tested_s > 0)
     ended = (BackupState.AVAILABLE.value, *latest.BAD)
     rows = connection.execute(tests.order_by(columns.tested_s))

@@ -208,7 +208,7 @@ async def show_protection(request: ShowProtection, context: Context) -> tuple[Pr
                 covering.setdefault(source.id, []).append(schedule)
         volumes = context.visible("volume", store.all_of(connection, VolumeRecord, **where))
         sources: list[Source] = [*context.visible("server", servers)]
-        backups = latest.telling_backups(connection, {each.id for each in (*sources, *volumes)}, now_s)
+        backups = latest.telling_backups(connection, {each.id for each in (*sources, *volumes)}, covering, now_s)
         sizes = {each.id: each.stored_bytes for each in store.all_of(connection, BackupUsageRecord, **where)}
         over_quota = usage.quota_problems(connection)
         sources += [

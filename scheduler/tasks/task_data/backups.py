@@ -54,6 +54,10 @@ class NewBackupData(BackupData, BackupProgress, Planned):
 class VerifyData(BackupData, ScratchData):
     """The data of the tasks `backup-verify` and `backup-test`."""
 
+    damaged_disk: str = field(default="", metadata=OMIT_DEFAULT)
+    """If it is given, only `damaged_block` of this disk is verified, in all of the source's available backups."""
+    damaged_block: int = field(default=0, metadata=OMIT_DEFAULT)
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RecoverData(BackupData):

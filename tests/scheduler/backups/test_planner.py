@@ -222,3 +222,22 @@ async def test_schedules_go_on_after_a_jump_of_the_clock(autojump_clock: MockClo
         fleet.start_s += jump_s
         await trio.sleep(149)
     assert fleet.minutes("s0") == [0, 1, 1, 2, 3]
+
+
+async def test_a_schedule_that_fails_is_not_hidden_by_another(autojump_clock: MockClock) -> None:
+    """The hourly backup has the long lock, and the frequent ones after it succeed."""
+    async with Fleet(1, 1, fails=lambda kind, server: trio.current_time() < 30).running() as fleet:
+        await fleet.schedule("hourly", every_s=3600, lock_s=DAY_S)
+        await fleet.schedule()
+        await trio.sleep(150)
+        assert ["failed: no luck" in each for each in await problems(fleet)] == [True]
+
+
+async def test_manual_backups_do_not_stop_the_schedules(autojump_clock: MockClock) -> None:
+    """Somebody queues slow backups of four servers on the host, and several of each."""
+    async with Fleet(5, 1, backup_s=lambda server, is_first: 2.0 if server == "s0" else 3600.0).running() as fleet:
+        for number in range(12):
+            await fleet.ask(backups.CreateBackup(f"b{number}", "demo", server=f"s{1 + number % 4}"))
+        await fleet.schedule(servers=("s0",))
+        await trio.sleep(179)
+    assert fleet.minutes("s0") == [0, 1, 2]

@@ -18,6 +18,7 @@ from scheduler.backups.policy import (
     is_due,
     is_short,
     problem,
+    prune_due_s,
     to_test,
 )
 from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
@@ -125,3 +126,10 @@ def test_backups_that_keep_reading_much_are_long() -> None:
     found = [is_short(often, backups, now_s) for backups in ([], large[:1], large, [*large, made(2)])]
     assert found == [False, True, False, True]
     assert [is_short(SCHEDULE, [made(day)], now_s) for day in (1, 2)] == [False, True]
+
+
+def test_frequent_backups_do_not_put_a_debt_off_for_ever() -> None:
+    """Nothing expires, so no prune would come for another reason."""
+    debt = replace(made(0, BackupState.DELETED), blocks_locked_until_s=NEW_YEAR_S)
+    now_s = NEW_YEAR_S + DAY_S
+    assert prune_due_s([replace(SCHEDULE, every_s=60)], [debt, made(1)], now_s) <= now_s

@@ -205,6 +205,25 @@ async def test_damage_that_the_disk_cannot_repair_marks_the_backups_that_have_it
     assert older.id not in {each.id for each in volume.world.records(BackupRecord)}
 
 
+async def test_a_backup_that_is_made_beside_a_failed_verification_is_marked_too(volume: Volume) -> None:
+    """It shares the damaged patch. The one after it repairs them all."""
+    volume.fill(8)
+    first = await volume.back_up()
+    del volume.store.objects[await volume.first_patch(first, 7)]
+
+    def verify_before_the_seal(method: str, name: str) -> None:
+        if method == "get" and name in volume.store.objects and name.startswith("manifests/") and first.id not in name:
+            volume.store.before = lambda method, name: None
+            volume.world.ask(lambda transaction: operations.verify_backup(transaction, first.id, "demo", restore=False))
+            raise TryAgain("the verification comes first")
+
+    volume.store.before = verify_before_the_seal
+    beside = await volume.back_up()
+    assert beside.state is BackupState.DAMAGED
+    assert await volume.restores(await volume.back_up())
+    assert await volume.restores(beside)
+
+
 async def test_a_deletion_reads_the_pages_of_only_one_later_backup() -> None:
     """Beyond one manifest each, twelve later backups cost no more than two."""
     costs = []
