@@ -63,7 +63,10 @@ def choose_start(statuses: Collection[Status], founding: Record | None) -> Start
         return None
     survivor = newest(statuses)
     if survivor is not None and survivor.record is not None:
-        return Start(survivor.store, survivor.record.with_stores(founding.members), is_forced=True)
+        record = survivor.record.with_stores(founding.members)
+        # As a learner, the survivor may have got writes that its record does not show.
+        record = replace(record, layout=record.layout.with_written(None), list_id=0)
+        return Start(survivor.store, record, is_forced=True)
     is_new_set = founding.version == 0
     return Start(stores[0], founding) if is_new_set else None
 

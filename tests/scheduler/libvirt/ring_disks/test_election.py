@@ -1,8 +1,11 @@
-"""How far each copy can stand in for an election's source."""
+"""Where an election starts, and how far each copy can stand in for its source."""
 
 from dataclasses import replace
 
-from scheduler.libvirt.ring_disks.election import rank
+from scheduler.libvirt.agent.storage.tracking import Tracking
+from scheduler.libvirt.model import Disk
+from scheduler.libvirt.ring_disks.election import choose_start, rank
+from scheduler.libvirt.ring_disks.layout import Layout
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.verdict import Rank
 
@@ -42,3 +45,17 @@ def test_a_copy_with_a_record_that_the_source_never_got_is_older():
     """That record may have made it delete a layer which the source's record still has."""
     ahead = replace(copy("b", 5), record=replace(ABC, version=2))
     assert ranks(copy("a", 6), ahead, copy("c", 3)) == [BEST, OLDER, OLDER]
+
+
+def test_a_recovery_forgets_which_blocks_have_changed():
+    """The copy that is left may have got writes as a learner, which neither its record nor its list shows."""
+    disk = Disk("disk", "owner", "uuid", "ring", "disk", 1 << 30)
+    layout = Layout().with_top(disk, 0, Tracking().with_mark("backup"))
+    record = replace(ABC, layout=layout, checksums=True, list_id=7)
+    a, b, c = (replace(copy(store, 5), record=record) for store in "abc")
+    assert choose_start([a, b, c], record).record == record
+
+    start = choose_start([c, Status("d", "group"), Status("e", "group")], record.with_stores(("c", "d", "e")))
+    assert start.is_forced
+    assert start.record.layout.get("disk").tracking.mark("backup").lost
+    assert start.record.list_id == 0
