@@ -108,9 +108,9 @@ def stores_of(report: Report, added: Mapping[str, Definition]) -> list[str]:
 
 
 def _with_unfit_hosts_marked(seen: Sequence[Seen]) -> Sequence[Seen]:
-    """Give the ring a problem on each host of release 0.4, once a disk has checksums.
+    """Give the ring a problem on each host of release 0.4, once a disk has checksums or fetches a backup.
 
-    Such a host lists no lost sectors. As a disk's writer, it would drop them from the record.
+    Such a host lists no lost sectors and no fetch. As a disk's writer, it would drop them from the record.
     """
     upgraded = [each.report for each in seen if each.report.knows_checksums]
     if len(upgraded) == len(seen):
@@ -118,7 +118,7 @@ def _with_unfit_hosts_marked(seen: Sequence[Seen]) -> Sequence[Seen]:
     lists = (each.listed.disks for each in seen if each.listed and each.report.knows_checksums)
     disks = chain(*lists, *(sr.disks for report in upgraded for sr in report.srs))
     copies = (disk.replication for disk in disks)
-    if not any(each.has_checksums for each in copies if each):
+    if not any(each.has_checksums or each.fetch for each in copies if each):
         return seen
 
     def marked(host: Seen) -> Seen:

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from scheduler.drivers.notes import MemoryNotes
+from scheduler.drivers.origins import FetchFacts, Origin
 from scheduler.drivers.replication import NO_MASTER_KEYS, RING_SR, LostRange, MasterKeyIds, RingSettings
 from scheduler.libvirt.agent import ring as agent_ring
 from scheduler.libvirt.agent.files import encode_record, read_record
@@ -156,6 +157,17 @@ def test_a_host_of_release_0_4_does_not_use_the_ring_once_disks_have_checksums()
     assert ring.hosts == {uuid_of(1), uuid_of(2), uuid_of(3)}
     assert ring.problems == ("host h4: its release cannot keep the checksums of disks",)
     assert view.disks["data"].replication.lost == lost
+
+
+def test_a_host_of_release_0_4_does_not_hide_that_a_disk_needs_its_backup() -> None:
+    """A new lazy disk may not report checksums yet. Its backup's pin would go."""
+    plain = disk("data", 1, 2, 3)
+    fetch = FetchFacts(Origin("backup", "source/b1/0", 512, "backup night"))
+    lazy = replace(plain, replication=replace(plain.replication, fetch=fetch))
+    hosts = [host(number, lazy) for number in (1, 2, 3)]
+    upgraded = [replace(each, report=replace(each.report, knows_checksums=True)) for each in hosts]
+    view = View("us", [*upgraded, host(4, plain, order=1)])
+    assert view.disks["data"].replication.fetch == fetch
 
 
 async def test_an_agent_never_turns_checksums_off(tmp_path: Path, monkeypatch: Any) -> None:
