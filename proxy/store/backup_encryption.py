@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Final
@@ -48,6 +48,8 @@ RECORD: Final = DEFAULT_RECORD._replace(name=CONTAINER)
 """Backups of the control data hold all records of that container."""
 LOCK_STEP_S: Final = 7 * 86400
 """A copy's lock ends at a multiple of this, so that it is extended once a week and not by every backup."""
+LOST_IDS_MAX: Final = 1000
+"""Bounds the record, because a target can make up any number of keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,11 +58,13 @@ class _Setting:
 
     earlier_targets   the buckets to which encrypted backups were replicated, by links that are removed
     locked_until_s    by the id of a key
+    superseded_ids    the keys that a restored keyring lacked, and after which a new key was taken
     """
 
     is_on: bool = False
     earlier_targets: list[str] = field(default_factory=list)
     locked_until_s: dict[str, float] = field(default_factory=dict)
+    superseded_ids: list[str] = field(default_factory=list)
 
     @classmethod
     def unpack(cls, data: bytes | None) -> _Setting:
@@ -133,6 +137,25 @@ class BackupEncryption:
             secret = replace(secret, created_us=max(secret.created_us, present.created_us + 1))  # a clock was ahead
         await self._keys.add_secrets([secret])
         await self.store_copies()
+
+    async def lost_ids(self, key_ids: Collection[str]) -> list[str]:
+        """Return those keys of this cluster's own target that the keyring lacks, and that `supersede` has not had."""
+        known = {secret.id.hex() for secret in backup_secrets(await self._keyring())}
+        lacking = sorted(set(key_ids) - known)[:LOST_IDS_MAX]
+        return sorted(set(lacking) - set((await self._setting()).superseded_ids))
+
+    async def supersede(self, lost_ids: Collection[str]) -> None:
+        """Encrypt with a new key, because these keys are newer than the keyring. Raises EncryptionRefused.
+
+        The cluster had begun to encrypt, or had replaced a key that may have leaked.
+        """
+
+        def note(setting: _Setting) -> _Setting:
+            return replace(setting, superseded_ids=[*setting.superseded_ids, *lost_ids][-LOST_IDS_MAX:])
+
+        await self.turn_on()
+        await self.add_key()
+        await self._change(note)
 
     async def add_recovered(self, values: Mapping[str, bytes]) -> None:
         """Add keys by their ids, so that the backups which they have sealed can be opened here. Raises EncryptionRefused."""

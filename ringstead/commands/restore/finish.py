@@ -102,9 +102,13 @@ def finish_restore(
 
 def _restore_control(run: Run) -> list[SavedRecord]:
     """Restore the store's records and activate a controller. Return the records as they are afterwards."""
+    from proxy.sites.registry import SEALING_PURPOSE
+    from proxy.sites.service import Sites
+    from proxy.store.encryption.sealing import Sealer
     from proxy.store.store import ObjectStore
     from ringstead.commands.access import Target, open_cluster, run_command
-    from ringstead.commands.restore import control, keys
+    from ringstead.commands.restore import backup_key, control, keys
+    from ringstead.settings.cluster_key import cluster_keys
     from ringstead.settings.master_keys import MasterKeyFile
 
     proxy = Target(run.data, run.config).settings()
@@ -117,6 +121,8 @@ def _restore_control(run: Run) -> list[SavedRecord]:
             await control.accept_loss(run, store)
             await keys.restore_keys(run, store, proxy.cluster_key_file)
             await control.write_records(run, store, await control.missing_records(run, store, proxy))
+            sites = Sites(store, Sealer(cluster_keys(proxy.cluster_key_file), SEALING_PURPOSE))
+            await backup_key.supersede_lost_keys(run, sites)
             if run.backup.scheduler:
                 await control.activate_controller(run, store, proxy)
             return await control.present_records(run, store)

@@ -12,7 +12,7 @@ from proxy.store.encryption.recovery_key import RecoveryKey
 from proxy.store.names import RESERVED_ACCOUNT
 from ringstead.commands.cloud.volume.backup_replicate import survey_both
 from ringstead.commands.cloud.volume.backup_survey import consent_for, survey_for_recovery
-from ringstead.commands.restore import finish
+from ringstead.commands.restore import backup_key, finish
 from ringstead.commands.restore.run import Run
 from ringstead.health.backup_keys import backup_key_findings
 from ringstead.services.controller.replica_buckets import open_bucket
@@ -259,6 +259,31 @@ async def test_finish_restore_opens_a_key_that_is_newer_than_its_keyring(site, p
     assert "lacks the backup key" in (await new_site.attempt(new.recover(signed, False))).error
     assert await candidates(allow_unsigned=True) == ({"first": True, "second": True, "signed": False}, 0)
     await new_site.do(new.recover(signed, False))
+
+
+@pytest.mark.parametrize("had_key", [False, True])
+async def test_a_cluster_that_has_lost_a_later_key_takes_a_new_one(vault, new_site, tmp_path, capsys, had_key):
+    """Its control data is from before `backup encrypt`, or from before `--new-key`. A repetition changes nothing."""
+    new = await view_from(new_site, vault)
+    await new.use(ENCRYPTED if had_key else TREES)
+    await new.link(enabled=False)
+    restored = await new_site.objects.current_key()
+
+    async def key_after(**options):
+        await backup_key.supersede_lost_keys(Run(None, tmp_path, **options), new.sites)
+        return await new_site.objects.current_key()
+
+    assert await key_after(dry_run=True) == restored
+    key = await key_after()
+    assert key.is_secret
+    assert key.id not in (restored.id, vault.manifest.key_id)
+    assert "Later backups are encrypted with a new key" in capsys.readouterr().out
+    assert await key_after() == key
+
+
+async def test_a_cluster_that_has_all_its_keys_keeps_the_one_in_force(vault, tmp_path):
+    await backup_key.supersede_lost_keys(Run(None, tmp_path), vault.sites)
+    assert (await vault.site.objects.current_key()).id == vault.manifest.key_id
 
 
 async def test_trees_are_not_recovered_before_the_upgrade_is_finished(site, peer):  # noqa: F811
