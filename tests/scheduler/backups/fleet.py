@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import patch
 
 import trio
-from sqlalchemy import Connection
+from sqlalchemy import Connection, Engine
 
 from scheduler.backups.policy import DAY_S
 from scheduler.drivers.table import LIBVIRT
@@ -32,7 +32,7 @@ from scheduler.tasks.machine import DONE, FAILED, Event, step
 from scheduler.tasks.task_data.backups import BackupData, NewBackupData, PruneData
 from scheduler.tasks.task_kinds import all_kinds
 from scheduler.tasks.tools import Job, Outcome
-from tests.scheduler.lifecycle.world import GIB, MIB, World
+from tests.scheduler.lifecycle.world import GIB, MIB, World, memory_engine
 
 MIDNIGHT_S = 20_000 * DAY_S
 BACKUP_BYTES = MIB
@@ -67,10 +67,11 @@ class Fleet:
     prune_s: float = 3.0
     fails: Callable[[str, str], bool] = lambda kind, server: False
     has_format_5: bool = True
+    engine: Engine = field(default_factory=memory_engine)
     runs: list[Run] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.world = world = World(hosts=1, zones=1)
+        self.world = world = World(hosts=1, zones=1, engine=self.engine)
         world.now_s = lambda: self.start_s + trio.current_time()
         tools, chooser = world.tools()
         self.tools = replace(tools, has_format_5=lambda: self.has_format_5)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from unittest.mock import patch
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
@@ -11,10 +14,12 @@ from trio.testing import MockClock
 
 from scheduler.backups.policy import DAY_S
 from scheduler.errors import ErrorKind, ServiceError
-from scheduler.lifecycle.backups import agenda, slots
+from scheduler.lifecycle.backups import agenda, counting, slots
+from scheduler.lifecycle.backups.operations import create_backup
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.health.facts import backup_problems, read_facts
 from scheduler.records import store
+from scheduler.records.schema import open_database
 from scheduler.records.types import TaskState
 from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.requests import backups, projects, tasks, volumes
@@ -32,6 +37,7 @@ async def problems(fleet: Fleet) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 async def test_each_server_gets_each_minute_within_its_hosts_limit(autojump_clock: MockClock) -> None:
     """A host's twenty backups of ten seconds fit into a minute only if each free slot is used at once."""
     async with Fleet(40, 2, backup_s=lambda server, is_first: 1.0 if is_first else 10.0).running() as fleet:
@@ -241,3 +247,46 @@ async def test_manual_backups_do_not_stop_the_schedules(autojump_clock: MockCloc
         await fleet.schedule(servers=("s0",))
         await trio.sleep(179)
     assert fleet.minutes("s0") == [0, 1, 2]
+
+
+async def test_retention_keeps_the_backup_that_was_made_last(autojump_clock: MockClock) -> None:
+    """The clock has gone back, so another has the latest date."""
+    async with Fleet(1, 1).running() as fleet:
+        await fleet.schedule(keep_last=1)
+        await trio.sleep(70)
+        fleet.start_s -= 200
+        await fleet.ask(backups.SetSchedule("often", "demo", ScheduleSettings(paused=True)))
+        (schedule,) = fleet.world.records(ScheduleRecord)
+        server = fleet.world.server("s0")
+        last, _ = await fleet.controller.request(lambda t: create_backup(t, server, schedule_id=schedule.id))
+        await fleet.ask(backups.SetSchedule("often", "demo", ScheduleSettings(paused=False)))
+        await trio.sleep(30)
+        assert [each.id == last.id for each in await fleet.ask(backups.ListBackups())] == [True, False]
+
+
+@pytest.mark.cluster
+async def test_schedules_work_on_postgresql(autojump_clock: MockClock, postgresql: Any) -> None:
+    """This runs every query of the planner, the lists, the health and the usage."""
+    url = postgresql.new_url()
+    engine = open_database(url)
+    try:
+        async with Fleet(1, 1, engine=engine).running() as fleet:
+            await fleet.ask(projects.SetNetworkQuota("demo", {"backup_bytes": 1 << 40}))
+            await fleet.schedule(keep_last=2, every_s=300, test_every_s=DAY_S)
+            await trio.sleep(30 * 60 - 30)
+            tested, earlier, newest = await fleet.ask(backups.ListBackups(source="s0"))
+            page = backups.ListBackups(newest=1, before_s=newest.created_s, before_id=newest.id)
+            assert await fleet.ask(page) == (earlier,)
+            assert [(each.count, each.oldest_s) for each in await fleet.ask(backups.ListBackupSources())] == [
+                (3, tested.created_s)
+            ]
+            assert [each.task.kind for each in await fleet.ask(tasks.ListHistory("s0", "demo"))] == ["backup-test"]
+            assert (await problems(fleet), len(fleet.of_kind("prune"))) == ([], 1)
+            objects = SimpleNamespace(sizes=AsyncMock(return_value={"one": 1 << 30}))
+            await counting.count_sources(replace(fleet.tools, backups=objects))
+            now_s = fleet.tools.now_s()
+            await fleet.controller.read(lambda c: counting.sample(c, now_s - 3600, fleet.tools.new_id))
+            assert (await fleet.ask(projects.ShowUsage(0, now_s))).backup_gib_hours == {"demo": pytest.approx(3)}
+    finally:
+        engine.dispose()
+        postgresql.drop(url)
