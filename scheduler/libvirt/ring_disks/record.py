@@ -104,6 +104,13 @@ class Record:
         """Return the record from which on the copies list their writes, if its disk is tracked and has checksums."""
         return replace(self, list_id=list_id if self.checksums and self.layout.is_tracked else 0)
 
+    def with_misread(self, pages: list[int]) -> Record:
+        """Return the record after which no backup skips these pages, which an earlier one may have read wrong."""
+        if self.write_lock is None:
+            return replace(self, layout=self.layout.with_written(pages))
+        # The lock's volume adds them. If that crashes first, the copies' lists would lack them.
+        return replace(self, list_id=0)
+
     @property
     def stores(self) -> tuple[str, ...]:
         """All stores that are to have a copy: the members, and the incoming one."""

@@ -6,13 +6,14 @@ equal then stay equal.
 Invariants:
 - A block is copied only from a copy that `verdict` has found right, and that copy verifies it again when it reads it.
 - What the guest has written since the copies were compared is not overwritten.
+- The record stops trusting the copies' lists of writes before a block is corrected that a backup may have read wrong.
 - Two stamps are made equal only after the whole region is.
 - A current copy keeps the checksum of a lost block until all members have been asked, since it can identify the block.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from random import Random
@@ -148,6 +149,8 @@ class Repair:
     turn: Turn
     findings: Findings
     checksums: bool
+    store_misread: Callable[[], Awaitable[None]]
+    """See `Scrubber.store_misread`."""
     accepts_loss: bool = False
     """Whether an election gives up a block that only a member that is away may still have."""
     has_spare: bool = False
@@ -248,6 +251,9 @@ class Repair:
                 holding = self.stream.holding() if holds else nullcontext()
                 with holding, self.stream.watching(file) as written:
                     page, plan = await self._compare(party, file, offset, written)
+                    if plan.misread:  # after the correction, no later writer could find it out
+                        self.findings.note_misread(file, offset)
+                        await self.store_misread()
                     try:
                         await self._correct(page, plan)
                     except _ReadFailed:
@@ -463,7 +469,7 @@ class Repair:
         for at, count in plan.bad.items():
             findings.bad[page.links[at].store] += count
         findings.unverified_count += plan.unverified_count
-        if plan.misread:
+        if plan.misread:  # again, as a backup may have begun since
             findings.note_misread(page.file, page.offset)
         findings.set_lost(page.file, page.offset, page.outcome.lost)
 

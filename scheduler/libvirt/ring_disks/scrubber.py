@@ -248,6 +248,11 @@ class Scrubber:
                 self._report = await self._new_report(lists=at_once or self._must_list)
                 await self._store_report()
 
+    async def store_misread(self) -> None:
+        """Change the record so that the next backup reads the pages in `findings.misread`, even after a crash."""
+        misread = sorted(self.findings.misread)
+        await self._writer.change(lambda record: record.with_misread(misread))
+
     async def _store_report(self) -> None:
         """Store the pending report in the record, if there is one. After a failure it stays pending."""
         if self._report is not None:
@@ -273,10 +278,8 @@ class Scrubber:
 
         def reported(record: Record) -> Record:
             """Return the record with the losses, the counts of blocks, and the pages that a backup must read again."""
-            if misread and record.write_lock is None:
-                record = replace(record, layout=record.layout.with_written(misread))
-            elif misread:  # its volume adds them. If that crashes first, the copies' lists would lack them.
-                record = replace(record, list_id=0)
+            if misread:
+                record = record.with_misread(misread)
             if not record.checksums or record.is_deleted:
                 return record
             return replace(record, lost=losses, bad_blocks=bad_blocks, unverified_count=unverified_count)

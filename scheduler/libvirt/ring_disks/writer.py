@@ -481,7 +481,9 @@ class Writer:
     def _new_repair(self, record: Record, turn: Turn) -> Repair:
         """Return a `Repair` for this writer's stream, whose steps are paced by `turn`."""
         context = self._context
-        return Repair(self.stream, context.geometry, context.random, turn, self.scrubber.findings, record.checksums)
+        findings = self.scrubber.findings
+        store_misread = self.scrubber.store_misread
+        return Repair(self.stream, context.geometry, context.random, turn, findings, record.checksums, store_misread)
 
     def _note_source(self, source: Status, epoch: int) -> None:
         """Note how far the log must be sent again, if an election's source may lack acknowledged changes.

@@ -3,6 +3,7 @@
 import random
 
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks.folder import CopyFiles
 from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.ring_disks.layout import data_file
 from scheduler.libvirt.ring_disks.write_list import NAME, Slices, WriteList
 from tests.scheduler.libvirt.ring_disks.services import services
 
@@ -152,3 +154,35 @@ async def test_the_backup_of_an_unchanged_disk_changes_its_record_twice(tmp_path
             await a.call(ring.DeleteRingDisk(OLD))
             assert opened.writer.record.version == before.version + 2
             assert opened.writer.record.layout.layers == before.layout.layers
+
+
+@pytest.mark.slow
+async def test_a_corrected_block_stays_changed_although_the_writer_dies(tmp_path, monkeypatch):
+    """One drive has dropped a write with its checksum, so a backup may have read the old block. No other copy lists it."""
+
+    async def never(*_, **__):
+        await trio.lowlevel.checkpoint()
+
+    async with services(tmp_path) as (a, b, c):
+        await a.create()
+        async with a.open() as disk:
+            await disk.write(0, b"o" * 4096)
+            await disk.flush()
+            dropped = {path: path.read_bytes() for path in a.directory.rglob("1.data*")}
+            await disk.write(0, b"n" * 4096)
+            await a.call(ring.TrackRingDisk(await a.find()))
+            await a.snapshot(OLD)
+            await a.call(ring.DeleteRingDisk(OLD))
+            for path, content in dropped.items():
+                path.write_bytes(content)
+            assert await disk.read(0, 4096) == b"o" * 4096
+
+            (opened,) = a.service.node.opened.values()
+            monkeypatch.setattr(opened.writer.scrubber, "report", never)
+            await opened.writer.examine(data_file(1), 0)
+            assert await disk.read(0, 4096) == b"n" * 4096
+            a.service.node.close(opened)
+        await a.stop()
+        await b.change(holder="b")
+        with pytest.raises(Refused, match="lost"):
+            await changed_slices(c)
