@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 import trio
 
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.origins import FetchFacts
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.pausing import DiskAccess
@@ -90,6 +91,31 @@ async def test_a_read_waits_for_an_origin_that_is_away_and_nothing_else_does(hos
     assert await access_of(disk) is DiskAccess.HELD
     await trio.sleep(5.0)
     assert not fetch_of(hosts, disk).problem
+    await complete(hosts, disk)
+    await disk.guest.read_all()
+
+
+@scripted
+async def test_a_tool_that_waits_for_the_origin_pauses_no_guest_and_fails(hosts: Ring, other: Managed) -> None:
+    disk = await paused_disk(hosts)
+    await disk.guest.write(range(2, 4))
+    hosts.origins.is_away = True
+
+    async def read_as_tool(host: str) -> None:
+        opening = Opening(disk.group, disk.disk.uuid)
+        with (
+            closing(Export(hosts.hosts[host].service.node, opening)) as export,
+            pytest.raises(HypervisorError, match="has not arrived from"),
+        ):
+            await export.read(0, SECTOR_BYTES)
+
+    with trio.fail_after(60.0):
+        async with trio.open_nursery() as nursery:
+            for host in "abc":
+                nursery.start_soon(read_as_tool, host)
+            await trio.sleep(10.0)
+            assert await access_of(disk) is DiskAccess.HELD
+    hosts.origins.is_away = False
     await complete(hosts, disk)
     await disk.guest.read_all()
 

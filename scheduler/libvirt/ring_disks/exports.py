@@ -21,12 +21,10 @@ from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.node import Node, OpenSet
 from scheduler.libvirt.ring_disks.peers import Peer
 from scheduler.libvirt.ring_disks.spans import Buffer, Span
-from scheduler.libvirt.ring_disks.stream import Superseded
-from scheduler.libvirt.ring_disks.volume import Volume
+from scheduler.libvirt.ring_disks.stream import Lost, Superseded
+from scheduler.libvirt.ring_disks.volume import TOOL_S_MAX, Volume
 
 RETRY_S: Final = 0.5
-TOOL_S_MAX: Final = 50.0
-"""How long a tool's read waits for a holder that does not answer."""
 _CONFIRM_S_MAX: Final = 5.0
 """How long a handshake waits for the writer. The writer needs less than this to give up on a silent copy."""
 
@@ -55,6 +53,7 @@ class Export:
         """Without `forwards`, a read of a disk that another host has fails, instead of going there."""
         self._node = node
         self.opening = opening
+        self.is_guest = bool(opening.server_id)
         self._forwards = forwards
         self.chain: tuple[int, ...] = ()
         """The layers of the volume that `ready` or `locate` has just returned."""
@@ -213,10 +212,22 @@ class Export:
                 found = await self.locate(writes=False)
                 if isinstance(found, Peer):
                     return await found.call(ReadThere(self.opening, offset, length))
-                data: Buffer | None = await found.stream.wait(partial(found.read, self.chain, offset, length))
-                return data or b""
+                return await self._read_here(found, offset, length)
             except (HypervisorError, trio.TooSlowError) as error:
                 await self._before_retry(error, deadline_s)
+
+    async def _read_here(self, volume: Volume, offset: int, length: int) -> Buffer:
+        """Read a range from a volume that is ready. Raises Superseded, and Refused if it is lost or does not arrive."""
+        deadline_s = trio.current_time() + TOOL_S_MAX
+        read = partial(volume.read, self.chain, offset, length, is_guest=self.is_guest)
+        try:
+            data: Buffer | None = await volume.stream.wait(read)
+        except Lost:
+            lazy = volume.layout.lazy
+            if lazy is None or self.is_guest or trio.current_time() < deadline_s:
+                raise
+            raise Refused(f"a block has not arrived from {lazy.origin.title}; `ringstead status` says why") from None
+        return data or b""
 
     async def next_data(self, start: int, end: int) -> Span | None:
         """Return the first part of a range that may hold data, or None. It finds the disk and raises as `read` does."""

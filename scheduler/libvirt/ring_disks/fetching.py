@@ -35,7 +35,7 @@ from scheduler.libvirt.ring_disks.pace import Turn
 from scheduler.libvirt.ring_disks.record import FetchState, Record
 from scheduler.libvirt.ring_disks.spans import Span, Spans, data_runs
 from scheduler.libvirt.ring_disks.stream import Got, Superseded
-from scheduler.libvirt.ring_disks.volume import Volume
+from scheduler.libvirt.ring_disks.volume import TOOL_S_MAX, Volume
 from scheduler.libvirt.wire import first_error
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ T = TypeVar("T")
 RECORD_EVERY_S: Final = 2.0
 """Less than an unused writer lingers."""
 STUCK_AFTER_S: Final = 3.0
-"""After a read has waited so long for the origin, its guest may be paused."""
+"""After a guest's read has waited so long for the origin, that guest may be paused."""
 _RANGES_MAX: Final = 64
 """How many ranges of stored pages a record lists. The next writer fetches the others again."""
 _PAGES_AT_ONCE: Final = 4
@@ -54,6 +54,7 @@ _LISTED_PAGES: Final = 512
 """In one call. One request can zero that many, too."""
 _RETRY_S: Final = 0.1, 2.0
 _PAUSED_POLL_S: Final = 1.0
+_LATE_POLL_S: Final = 1.0
 _RECORD_S_MAX: Final = 10.0
 """A change of the record holds up the next one, which may be the disk's deletion."""
 _PROBLEM_CHARACTERS_MAX: Final = 300
@@ -73,14 +74,22 @@ class Origins(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class _Read:
+    """A read that waits for its page. `start` is its offset in that."""
+
+    start: int
+    length: int
+    got: Got
+    is_guest: bool
+    began_s: float
+
+
 @dataclass
 class _Load:
     """One page on its way from the origin."""
 
-    reads: list[tuple[int, int, Got]] = field(default_factory=list)
-    """The offset in the page, the length and the callback of each read that waits for it."""
-    wanted_s: float = 0.0
-    """When the first of them has begun."""
+    reads: list[_Read] = field(default_factory=list)
     has_arrived: bool = False
     data: bytes | None = None
     """As `Origins.page` has returned it."""
@@ -124,25 +133,27 @@ class Fetcher:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether a read has waited long for the origin."""
+        """Whether a guest's read has waited long for the origin."""
         before_s = trio.current_time() - STUCK_AFTER_S
-        return any(load.reads and load.wanted_s < before_s for load in self._loads.values())
+        reads = (read for load in self._loads.values() for read in load.reads)
+        return any(read.is_guest and read.began_s < before_s for read in reads)
 
     def lacks(self, offset: int) -> bool:
         """Tell whether the page at an offset must be read through `read`."""
         page = offset // self._page_bytes
         return page < self._page_count and bool(self._stored.gaps(page, page + 1))
 
-    def read(self, offset: int, length: int, got: Got) -> None:
-        """Read a part of one page that the layer lacks. `got` gets None if that is lost, or if the writer has ended."""
+    def read(self, offset: int, length: int, got: Got, is_guest: bool) -> None:
+        """Read a part of one page that the layer lacks.
+
+        `got` gets None if that is lost, if the writer has ended, or if a tool has waited for TOOL_S_MAX.
+        """
         page, start = divmod(offset, self._page_bytes)
         load = self._load(page)
         if load.has_arrived:
             got(_part(load.data, start, length))
             return
-        if not load.reads:
-            load.wanted_s = trio.current_time()
-        load.reads.append((start, length, got))
+        load.reads.append(_Read(start, length, got, is_guest, trio.current_time()))
 
     def next_data(self, start: int, end: int) -> Span | None:
         """Return the first part of a range that the layer lacks, and that may have data."""
@@ -169,6 +180,7 @@ class Fetcher:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._fetch_all)
                     nursery.start_soon(self._keep_recorded)
+                    nursery.start_soon(self._fail_late_tools)
                     while not has_ended():
                         while self._unstarted:
                             nursery.start_soon(self._bring, self._unstarted.pop(0))
@@ -206,9 +218,21 @@ class Fetcher:
         """Pass what a load has to the reads that wait for it."""
         reads = load.reads
         load.reads = []
-        for start, length, got in reads:
-            got(_part(load.data, start, length))
+        for read in reads:
+            read.got(_part(load.data, read.start, read.length))
         self._stream.changed.notify()
+
+    async def _fail_late_tools(self) -> None:
+        """Fail each read of a tool that has waited for TOOL_S_MAX. Runs until cancelled."""
+        while True:
+            await trio.sleep(_LATE_POLL_S)
+            before_s = trio.current_time() - TOOL_S_MAX
+            for load in list(self._loads.values()):
+                late = [read for read in load.reads if not read.is_guest and read.began_s < before_s]
+                for read in late:
+                    load.reads.remove(read)
+                    read.got(None)
+                    self._stream.changed.notify()
 
     async def _insist(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Ask the origin until it answers."""

@@ -368,9 +368,8 @@ class Connection:
         self._open_cookies.add(cookie)
         if kind == _READ:
             self._reading_bytes += length
-            volume.read(
-                export.chain, offset, length, partial(self._on_read, self._open_cookies, cookie, offset, length)
-            )
+            got = partial(self._on_read, self._open_cookies, cookie, offset, length)
+            volume.read(export.chain, offset, length, got, is_guest=export.is_guest)
         elif kind == _FLUSH:
             volume.stream.flush_changes(partial(self._on_done, self._open_cookies, cookie))
         elif kind == _WRITE and (volume.stream.is_full or self._without_room):

@@ -21,7 +21,7 @@ from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Forwarded, Opening
 from scheduler.libvirt.ring_disks.catalog import Group, checked_stores, choose_stores
-from scheduler.libvirt.ring_disks.exports import TOOL_S_MAX, Export
+from scheduler.libvirt.ring_disks.exports import Export
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES, Geometry
 from scheduler.libvirt.ring_disks.layout import Layout, LayoutEntry
 from scheduler.libvirt.ring_disks.merges import without_empty_layers
@@ -29,7 +29,7 @@ from scheduler.libvirt.ring_disks.node import Borrower, Node, OpenSet
 from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import data_runs
 from scheduler.libvirt.ring_disks.stream import ignore
-from scheduler.libvirt.ring_disks.volume import Change, Volume
+from scheduler.libvirt.ring_disks.volume import TOOL_S_MAX, Change, Volume
 from scheduler.libvirt.wire import Call, pack, unpack
 
 T = TypeVar("T")
@@ -202,7 +202,7 @@ async def _with_timeout(reading: Awaitable[T]) -> T:
     """Return the result of a read from the disk that is being copied. Raises Unreachable after TOOL_S_MAX."""
     with trio.move_on_after(TOOL_S_MAX):
         return await reading
-    raise Unreachable("too few copies of the disk that is to be copied answer")
+    raise Unreachable("the disk that is to be copied does not answer; `ringstead status` says why")
 
 
 async def _fill(volume: Volume, spare: int, source: Export, size_bytes: int, geometry: Geometry) -> None:

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import trio
 
@@ -38,6 +38,8 @@ Map: TypeAlias = dict[int, int]
 Change: TypeAlias = Callable[[Layout], Layout]
 _FirstWrite: TypeAlias = tuple[int, int, int, Done, bool]
 """A write to sectors that its layer does not hold yet: layer, start, end, callback, and whether it wants a flush."""
+TOOL_S_MAX: Final = 50.0
+"""How long a tool's read waits for a holder or an origin that does not answer."""
 _MAP_BYTES_MAX = (1 << 32) - 1
 _MAP_PAGES_AT_ONCE = 2048
 
@@ -63,7 +65,7 @@ class Unfetched(Protocol):
 
     def lacks(self, offset: int) -> bool: ...
 
-    def read(self, offset: int, length: int, got: Got) -> None: ...
+    def read(self, offset: int, length: int, got: Got, is_guest: bool) -> None: ...
 
     def next_data(self, start: int, end: int) -> Span | None: ...
 
@@ -177,15 +179,18 @@ class Volume:
 
     # -------------------------------------------------------------------------------------------------------- requests
 
-    def read(self, chain: tuple[int, ...], offset: int, length: int, got: Got) -> None:
-        """Read a range, each sector from the first layer of `chain` that holds it. `got` gets the data, or None."""
+    def read(self, chain: tuple[int, ...], offset: int, length: int, got: Got, *, is_guest: bool) -> None:
+        """Read a range, each sector from the first layer of `chain` that holds it. `got` gets the data, or None.
+
+        Only a guest's read waits longer than TOOL_S_MAX for a lazy layer's origin.
+        """
         if len(chain) == 1:
-            self._read_layer(chain[0], offset, length, got)
+            self._read_layer(chain[0], offset, length, got, is_guest)
             return
         pieces = self._pieces(chain, offset, offset + length)
         if len(pieces) == 1:
             _, _, layer = pieces[0]
-            self._read_layer(layer, offset, length, got)
+            self._read_layer(layer, offset, length, got, is_guest)
             return
         whole = bytearray(length)
         results: list[bool] = []
@@ -199,13 +204,13 @@ class Volume:
                 got(whole if all(results) else None)
 
         for start, end, layer in pieces:
-            self._read_layer(layer, start, end - start, partial(arrived, start))
+            self._read_layer(layer, start, end - start, partial(arrived, start), is_guest)
 
-    def _read_layer(self, layer: int, offset: int, length: int, got: Got) -> None:
+    def _read_layer(self, layer: int, offset: int, length: int, got: Got, is_guest: bool) -> None:
         """Read a range of one layer, and decrypt it if the layer has a key. In a lazy layer it must lie in one page."""
         unfetched = self.unfetched
         if unfetched is not None and layer == unfetched.layer and unfetched.lacks(offset):
-            unfetched.read(offset, length, got)
+            unfetched.read(offset, length, got, is_guest)
             return
         cipher = self.ciphers.get(layer)
         if cipher is not None:
