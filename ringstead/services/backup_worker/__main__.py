@@ -38,7 +38,7 @@ async def _run(
     """Work until the worker is idle, or a signal ends it. Raises RingsteadError if it cannot begin."""
     # After the logs are set up, these import less.
     from ringstead.services.backup_worker.store import open_backups
-    from scheduler.libvirt.backup_worker.service import serve
+    from scheduler.libvirt.backup_worker.service import answer_pings, serve
     from scheduler.libvirt.calls.backup_worker import READY
     from scheduler.libvirt.wire import Access
 
@@ -53,6 +53,7 @@ async def _run(
                 nursery.start_soon(follow_stop)
                 ready()
                 agent.send(READY)
+                nursery.start_soon(answer_pings, agent)
                 await serve(config.host, access, store, listening)
                 nursery.cancel_scope.cancel()
     except ConfigError as error:

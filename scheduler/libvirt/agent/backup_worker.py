@@ -8,11 +8,13 @@ inherits the socket. An idle worker ends, and a connection that arrives meanwhil
 
 Invariants:
 - At most one worker runs, and it ends with the agent.
-- A worker that fails is a TryAgain that says so. It never looks like a silent host. One that hangs is killed.
+- A worker that fails is a TryAgain that says so. It never looks like a silent host.
+- A worker that hangs is killed, also if only a disk service waits for it.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import subprocess
@@ -24,17 +26,19 @@ from typing import Final, TypeVar
 import structlog
 import trio
 
+from ringstead_common.trio_waiting import polls
 from scheduler.drivers.hypervisor import Progress, Refused, TryAgain, Unreachable
 from scheduler.libvirt.agent.settings import WorkerCommand
 from scheduler.libvirt.agent.sockets import listen_at
-from scheduler.libvirt.calls.backup_worker import NO_WORKER, READY, SOCKET, worker_address
-from scheduler.libvirt.wire import BROKEN, NO_ANSWER, Access, Agent, Call, FrameKind, Frames, pack_error
+from scheduler.libvirt.calls.backup_worker import NO_WORKER, PING, READY, SOCKET, worker_address
+from scheduler.libvirt.wire import BROKEN, NO_ANSWER, SILENCE_S, Access, Agent, Call, FrameKind, Frames, pack_error
 
 A = TypeVar("A")
 
 START_S_MAX: Final = 60.0
 RESTART_S: Final = 1.0
 """The pause after a worker that did not start."""
+PING_EVERY_S: Final = 5.0
 _REFUSE_S_MAX: Final = 1.0
 _WORD_BYTES_MAX: Final = 1000
 
@@ -128,10 +132,10 @@ class BackupWorker:
         try:
             with control:
                 word = await _first_word(control)
-            if word == READY:
-                self._start.ended.set()
-                await _exit_of(process)
-                self._start = _Start()
+                if word == READY:
+                    self._start.ended.set()
+                    await _watch(process, control)
+                    self._start = _Start()
         finally:
             process.kill()
         await _exit_of(process)
@@ -193,6 +197,34 @@ async def _first_word(control: socket.socket) -> bytes:
         await trio.lowlevel.wait_readable(control)
         return control.recv(_WORD_BYTES_MAX)
     return f"it is not ready after {START_S_MAX:.0f} s".encode()
+
+
+async def _watch(process: subprocess.Popen[bytes], control: socket.socket) -> None:
+    """Ping a worker until it has ended, or has been silent for SILENCE_S. A call would keep it from becoming idle."""
+
+    async def ping() -> None:
+        async for _ in polls(math.inf, PING_EVERY_S):
+            if not await _answers_ping(control):
+                break
+        log.warning("the backup worker does not answer, and is ended")
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ping)
+        await _exit_of(process)
+        nursery.cancel_scope.cancel()
+
+
+async def _answers_ping(control: socket.socket) -> bool:
+    """Tell whether a worker answers in SILENCE_S. One that has closed the socket gets that long to end."""
+    with trio.move_on_after(SILENCE_S):
+        with suppress(OSError):
+            control.send(PING)
+            await trio.lowlevel.wait_readable(control)
+            if control.recv(_WORD_BYTES_MAX):
+                return True
+        await trio.sleep_forever()
+    return False
 
 
 async def _exit_of(process: subprocess.Popen[bytes]) -> None:

@@ -6,6 +6,7 @@ Invariant: it ends for idleness only while it has no connection. One that waits 
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from scheduler.errors import SchedulerError
 from scheduler.libvirt.agent.channel import Channel, Handler, answer
 from scheduler.libvirt.backup_worker import file_readers, origins, transfers
 from scheduler.libvirt.backup_worker.worker import Worker, WorkerHandlers
+from scheduler.libvirt.calls.backup_worker import PING
 from scheduler.libvirt.wire import Access, Call, first_error
 
 IDLE_S: Final = 600.0
@@ -53,6 +55,16 @@ async def serve(
         task_status.started(worker)
         await worker.until_idle(idle_s)
         nursery.cancel_scope.cancel()
+
+
+async def answer_pings(agent: socket.socket) -> None:
+    """Show the agent that this process does not hang, until the agent has gone."""
+    with suppress(OSError):
+        while True:
+            await trio.lowlevel.wait_readable(agent)
+            if not agent.recv(len(PING)):
+                return
+            agent.send(PING)
 
 
 async def _handle(handler: Handler[Worker], worker: Worker, call: Call[Any], channel: Channel) -> Any:

@@ -11,6 +11,8 @@ from scheduler.libvirt.wire import UNIX, Call
 SOCKET: Final = "backup-worker.sock"
 """In the host's folder. The agent keeps it open, and a connection starts the worker."""
 READY: Final = b"ready"
+PING: Final = b"?"
+"""After READY, the agent sends it on the same socket from time to time, and the worker sends it back."""
 NO_WORKER: Final = "NO_WORKER"
 """The code of a Refused that means: this host has no settings for the object store, and so no worker."""
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -21,7 +23,9 @@ from ringstead.settings.config import COMMAND_WRITER_FIRST, ComputeConfig
 from ringstead.settings.config_file import load, load_any
 from scheduler.backups.manifest import Damaged
 from scheduler.drivers.hypervisor import Refused, TryAgain
+from scheduler.libvirt.agent import backup_worker
 from scheduler.libvirt.agent.backup_worker import BackupWorker
+from scheduler.libvirt.agent.settings import WorkerCommand
 from scheduler.libvirt.backup_worker.worker import Worker
 from scheduler.libvirt.calls.backup_worker import NO_WORKER
 from scheduler.libvirt.wire import Access, Agent, Call, first_error
@@ -60,12 +64,25 @@ def worker_pids() -> list[int]:
 
 
 @pytest.mark.cluster
-async def test_a_worker_starts_on_demand_and_again_after_a_kill(tmp_path: Path) -> None:
+async def test_a_worker_starts_on_demand_and_again_after_a_kill(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answered = trio.Event()
+    answers_ping = backup_worker._answers_ping
+
+    async def note_answer(control: socket.socket) -> bool:
+        is_answered = await answers_ping(control)
+        assert is_answered
+        answered.set()
+        return is_answered
+
+    monkeypatch.setattr(backup_worker, "_answers_ping", note_answer)
     cluster = TestCluster(tmp_path / "data", "--zones", "1", "--workers", "1").start()
     try:
         async with launcher(host_config(cluster.data, tmp_path)) as (worker, caller):
             assert not worker_pids()
             await worker.require_running()
+            await answered.wait()
             (first,) = worker_pids()
             assert os.getpriority(os.PRIO_PROCESS, first) > os.getpriority(os.PRIO_PROCESS, 0)
             os.kill(first, signal.SIGKILL)
@@ -90,6 +107,36 @@ async def test_a_worker_that_cannot_start_says_why(tmp_path: Path) -> None:
         for call in (worker.call, caller.call):
             with pytest.raises(TryAgain, match=r"worker of host h does not start: .*proxy-1.toml.*port"):
                 await call(Probe())
+
+
+SILENT_WORKER = """
+import os, signal, sys
+agent = int(sys.argv[2])
+os.write(agent, b"ready")
+os.write(agent, os.read(agent, 1))
+signal.pause()
+"""
+"""It answers one ping."""
+
+
+@pytest.mark.medium
+async def test_a_worker_that_hangs_is_replaced_although_the_agent_has_no_call(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The disk service calls the socket itself, and cannot end it."""
+    monkeypatch.setattr(backup_worker, "PING_EVERY_S", 0.01)
+    monkeypatch.setattr(backup_worker, "SILENCE_S", 0.2)
+    command = WorkerCommand((sys.executable, "-Sc", SILENT_WORKER), {})
+    worker = BackupWorker("h", tmp_path, Access(b"key"), command)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(worker.run)
+        await worker.require_running()
+        first = worker._process
+        with trio.fail_after(5):
+            assert await trio.to_thread.run_sync(first.wait, abandon_on_cancel=True) == -signal.SIGKILL
+        await worker.require_running()
+        assert worker._process is not first
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_host_without_a_proxy_has_no_worker(tmp_path: Path) -> None:
