@@ -174,7 +174,10 @@ class Repository:
             await self.store.lock(ref.name(self.source_id), until_s)
 
     async def pin(self, backup_id: str, holder: str) -> None:
-        """Keep a backup's manifest and data, even after its deletion. Call it from a task that names the backup."""
+        """Keep a backup's manifest and data, even after its deletion.
+
+        Only a task that names the backup can be sure that no deletion is under way.
+        """
         await self.store.put(f"{self._pin_prefix}{backup_id}/{holder}", b"")
 
     async def unpin(self, backup_id: str, holder: str) -> None:

@@ -4,7 +4,8 @@ Problem: a lazy disk needs its backup after the restore's task has ended, and it
 controller runs.
 
 Idea: the task pins the backup under the disk's id. Each controller compares the pins with the ring's disks now and then.
-So no step can be missed, and a database that has gone back in time changes nothing.
+So no step can be missed, and a database that has gone back in time changes nothing. A recovery can make a disk lazy again
+after its pin has gone, so a missing pin is added too.
 
 Invariant: a pin goes only when no task names its backup, and a later, complete list of the ring has no disk that fetches
 from that. The pin's own disk must then be in a pool, or its server or volume must be deleted.
@@ -13,7 +14,7 @@ from that. The pin's own disk must then be in a pool, or its server or volume mu
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -76,11 +77,26 @@ async def pinned_origin(job: Job, disk_id: str) -> Origin | None:
     return origin_of(disk, backup.disks[data.disk_index].size_bytes, backup.name)
 
 
+def _wanted_pins(inventories: Iterable[PoolInventory]) -> Iterator[Pin]:
+    """Yield a pin for each disk or snapshot that still fetches from a backup."""
+    for inventory in inventories:
+        for disk in inventory.disks:
+            fetch = disk.replication.fetch if disk.replication else None
+            origin = backup_disk(fetch.origin) if fetch else None
+            if origin is not None:
+                yield Pin(origin.source_id, origin.backup_id, disk.snapshot_of or disk.disk_id)
+
+
 def fetched_backups(inventories: Iterable[PoolInventory]) -> set[str]:
     """Return the ids of the backups that a disk or a snapshot still fetches from. Pure."""
-    replications = (disk.replication for inventory in inventories for disk in inventory.disks)
-    origins = (backup_disk(each.fetch.origin) for each in replications if each and each.fetch)
-    return {each.backup_id for each in origins if each}
+    return {pin.backup_id for pin in _wanted_pins(inventories)}
+
+
+def lacking(pins: Iterable[Pin], inventories: Iterable[PoolInventory]) -> list[Pin]:
+    """Return one new pin for each backup that is fetched from, and has none. Pure."""
+    pinned = {pin.backup_id for pin in pins}
+    by_backup = {pin.backup_id: pin for pin in _wanted_pins(inventories) if pin.backup_id not in pinned}
+    return list(by_backup.values())
 
 
 def needless(
@@ -110,7 +126,7 @@ def _lists_ring(inventory: PoolInventory) -> bool:
 
 
 class PinKeeper:
-    """Removes the pins that are no longer needed."""
+    """Adds the pins that are missing, and removes those that are no longer needed."""
 
     def __init__(self, tools: Tools) -> None:
         self._tools = tools
@@ -131,11 +147,14 @@ class PinKeeper:
         return trio.current_time() >= self._list_s or bool(fetched_backups(with_ring))
 
     async def run_once(self) -> None:
-        """Remove the pins that may go now. Raises HypervisorError."""
+        """Add the missing pins, and remove those that may go now. Raises HypervisorError."""
         tools = self._tools
         backups = backup_store(tools)
         held = [each for each in await stored_pins(backups) if each[2].startswith(_HOLDER)]
         pins = [Pin(source_id, backup_id, holder.removeprefix(_HOLDER)) for source_id, backup_id, holder in held]
+        for pin in lacking(pins, self._inventories().values()):
+            await Repository(backups, pin.source_id).pin(pin.backup_id, _HOLDER + pin.disk_id)
+            pins.append(pin)
         self._list_s = -math.inf if pins else trio.current_time() + LIST_S
         if not pins:
             return

@@ -131,6 +131,22 @@ async def test_a_pin_that_a_failed_restore_has_left_is_found(autojump_clock) -> 
         assert site.pins == ["pins/source/b1/something-else"]
 
 
+@pytest.mark.medium
+async def test_a_disk_that_is_lazy_again_gets_its_pin_back(autojump_clock) -> None:
+    """As after a recovery from a copy that went away during the fetch."""
+    async with running_site() as site:
+        await site.cloud.do(RESTORE)
+        pins, fetch = site.pins, site.disk.replication.fetch
+        await trio.sleep(2 * LOOK_S)
+        await change_disk(site.cloud, "data", fetch=None)
+        await trio.sleep(3 * LOOK_S)
+        assert not site.pins
+
+        await change_disk(site.cloud, "data", fetch=fetch)
+        await trio.sleep(2 * LOOK_S)
+        assert site.pins == pins
+
+
 async def test_the_disk_is_not_called_safe_and_shows_its_progress(autojump_clock) -> None:
     async with running_site() as site:
 
