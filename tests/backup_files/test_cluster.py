@@ -86,7 +86,7 @@ def test_files_are_listed_and_fetched(ringstead: Operator, tmp_path: Path) -> No
     assert len(readers(ringstead.cluster)) == 1
     ringstead("reconcile")
     until(
-        lambda: is_audited(ringstead.cluster, "night /disk1-part2/late.txt"),
+        lambda: is_audited(ringstead.cluster, "night /disk2-part1/files/large"),
         "the audit log has the download",
         timeout_s=60,
     )

@@ -40,6 +40,7 @@ IN_USE_S: Final = 2.0
 """A reader that was asked so recently is taken to be between two parts of a download."""
 SWEEP_S: Final = 30.0
 LIST_S_MAX: Final = 5.0
+FIRST_LOOK_S_MAX: Final = 30.0
 NO_IMAGE: Final = (
     "reading a backup's files needs an image; an administrator builds it with `ringstead backup files-image`"
 )
@@ -88,6 +89,7 @@ class FileReaders:
 
     async def ask(self, backup: BackupRecord, question: Question) -> Reply:
         """Ask the backup's reader, and start one if it has none. Raises SchedulerError and HypervisorError."""
+        await self._look_at_new_pools()
         if not self._hosts():
             raise WrongStateForThis(NO_HOST)
         image = await self._tools.database.look_up(newest_image)
@@ -105,6 +107,14 @@ class FileReaders:
                     failed.append(host_id)
                     if len(failed) == HOSTS_TRIED_MAX or self._hosts().keys() <= set(failed):
                         raise
+
+    async def _look_at_new_pools(self) -> None:
+        """Wait for the first look at each pool with readers. A controller that has just started knows no hosts."""
+        pools = self._tools.pools
+        for pool_id, link in list(pools.links.items()):
+            if link.inventory is None and file_reader_verbs(link.hypervisor) is not None:
+                with trio.move_on_after(FIRST_LOOK_S_MAX), suppress(HypervisorError):
+                    await pools.poll(pool_id)
 
     @contextmanager
     def _in_use(self, backup_id: str) -> Iterator[None]:

@@ -32,14 +32,14 @@ class Hosts:
     """`FileReaderVerbs` for the hosts of a simulated pool. `readers` has each one's host and idle time, by backup."""
 
     def __init__(self, site: Site) -> None:
-        link = site.tools.pools.links["p2"]
+        link = self._link = site.tools.pools.links["p2"]
         link.hypervisor.file_readers = self
         self.live = {host.uuid for host in link.inventory.hosts}
         self.broken: set[str] = set()
         self.readers: dict[str, tuple[str, float]] = {}
 
     def hosts(self) -> frozenset[str]:
-        return frozenset(self.live)
+        return frozenset(self.live if self._link.inventory else ())
 
     async def ask(self, host_id: str, spec: ReaderSpec, image: ImageSource, question: Question) -> Reply:
         if host_id in self.broken:
@@ -102,13 +102,14 @@ async def test_what_is_missing_is_named(site: Site) -> None:
 
 
 async def test_the_claim_follows_the_reader(site: Site) -> None:
-    """A new controller finds it. It moves when its host fails, and goes when the reader has ended."""
+    """A new controller finds it, even before its first look at the pools. It moves and ends with the reader."""
     hosts = Hosts(site)
     await site.ask(IMAGE)
     await site.ask(read())
     ((backup_id, first),) = claimed(site).items()
     site.controller.file_readers = FileReaders(site.tools)
     await site.controller.file_readers.sweep()
+    site.tools.pools.links["p2"].inventory = None
     await site.ask(read())
     assert (claimed(site), await site.leftovers()) == ({backup_id: first}, [])
     hosts.broken.add(first)
