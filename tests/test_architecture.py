@@ -476,5 +476,6 @@ def test_vhd_is_only_a_transfer_format() -> None:
     assert users <= {
         "scheduler/lifecycle/actions/backups.py",
         "scheduler/lifecycle/actions/volume_move.py",
-        "scheduler/lifecycle/backups/restores.py",
+        "scheduler/lifecycle/backups/list_export.py",
+        "scheduler/lifecycle/backups/transfers.py",
     }

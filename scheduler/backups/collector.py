@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import trio
 
@@ -26,12 +26,24 @@ from scheduler.backups import tree
 from scheduler.backups.errors import Damaged
 from scheduler.backups.manifest import Manifest
 from scheduler.backups.parallel import for_each
-from scheduler.backups.repository import Repository
-from scheduler.backups.store import Confirm
+from scheduler.backups.store import BackupStore, Confirm
 from scheduler.backups.tree import Ref
 from scheduler.backups.tree_reader import TreeReader, patch_refs
 
 P = TypeVar("P")
+
+
+class Backups(Protocol):
+    """What the collector needs of a `scheduler.backups.repository.Repository`."""
+
+    store: BackupStore
+    source_id: str
+    block_prefix: str
+    manifest_prefix: str
+
+    async def read_manifest(self, backup_id: str) -> Manifest: ...
+
+    async def tree_reader(self, manifest: Manifest, *, certain: bool) -> TreeReader: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +73,7 @@ class Collector:
     Methods raise TryAgain, MissingKey, and Damaged if a remaining backup can't be read.
     """
 
-    def __init__(self, repository: Repository, recorded: Collection[str], confirm: Confirm | None) -> None:
+    def __init__(self, repository: Backups, recorded: Collection[str], confirm: Confirm | None) -> None:
         self._repository = repository
         self._store = repository.store
         self._source_id = repository.source_id

@@ -24,6 +24,7 @@ from functools import partial
 import trio
 
 from scheduler.backups import locks
+from scheduler.backups.collector import Collector
 from scheduler.backups.errors import Damaged, Missing
 from scheduler.backups.manifest import BlockMap, Manifest, decode, encode, key_id_of, manifest_name
 from scheduler.backups.parallel import BLOCKS_AT_ONCE as BLOCKS_AT_ONCE
@@ -190,8 +191,6 @@ class Repository:
 
     async def collect_garbage(self, recorded: Iterable[str], confirm: Confirm | None = None) -> bool:
         """Delete the data that no manifest names; False if locks keep some. See `Collector.sweep`."""
-        from scheduler.backups.collector import Collector  # which imports this module
-
         return (await Collector(self, set(recorded), confirm).sweep()).is_clean
 
     # -------------------------------------------------------------------------------------------- blocks of format 1
