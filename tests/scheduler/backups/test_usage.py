@@ -10,11 +10,13 @@ from sqlalchemy import delete
 
 from scheduler.backups.policy import DAY_S
 from scheduler.lifecycle.backups import counting, usage
+from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.records import store
 from scheduler.records.tables import BACKUP_USAGE, BACKUPS
+from scheduler.records.types import TaskRecord
 from scheduler.records.volume.backups import BackupSampleRecord, BackupUsageRecord
 from scheduler.requests import backups, projects
-from tests.scheduler.lifecycle.world import GIB, memory_engine
+from tests.scheduler.lifecycle.world import GIB, MIB, memory_engine
 from tests.scheduler.site import Site
 
 
@@ -67,6 +69,30 @@ async def test_the_figure_is_that_of_the_store(site: Site) -> None:
     await site.do(backups.DeleteBackup("second", "demo"))
     await counting.count_sources(site.tools)
     assert site.records(BackupUsageRecord) == []
+
+
+@pytest.mark.slow
+async def test_a_frequent_schedule_frees_its_expired_backups_in_one_prune(site: Site) -> None:
+    """With real tasks: the test restore passes, the figure stays true, and the newest backup restores."""
+    site.ahead_s = 600 - site.tools.now_s() % 600
+    site.serve_nbd()
+    await site.volume("data")
+    settings = ScheduleSettings(volumes=("data",), every_s=600, keep_last=1)
+    await site.ask(backups.CreateSchedule("often", "demo", settings))
+    await site.settle()
+    await site.plan()
+    for number in range(3):
+        site.ahead_s += 600
+        content = site.write("data", number * MIB)
+        await site.plan()
+        await site.plan()
+    tested, newest = await site.ask(backups.ListBackups())
+    assert (bool(tested.tested_s), tested.test_fault) == (True, "")
+    assert [task.kind for task in site.records(TaskRecord)].count("backup-prune") == 1
+    assert len(await site.objects.names("manifests/")) == 2
+    assert await shown_bytes(site) == [await true_bytes(site)]
+    await site.do(backups.RestoreNewVolume(newest.name, "demo", "copy"))
+    assert (site.read("copy"), await site.leftovers()) == (content, [])
 
 
 @pytest.mark.slow
