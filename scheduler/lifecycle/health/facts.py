@@ -169,7 +169,9 @@ def _suspects(facts: CloudFacts) -> Iterator[tuple[ServerRecord | VolumeRecord, 
         is_late = summary.good_s and any(facts.now_s - summary.good_s > 2 * each.every_s for each in covering)
         for schedule in covering if len(covering) > 1 else ():
             own = facts.other.backups.get(f"{source.id}/{schedule.id}")
-            is_late = is_late or (own and (own.has_failed or facts.now_s - own.good_s > 2 * schedule.every_s))
+            is_late = is_late or (
+                own is not None and (own.has_failed or facts.now_s - own.good_s > 2 * schedule.every_s)
+            )
         if summary.has_failed or is_late or _quota_problem(facts, source, covering):
             yield source, covering
 
@@ -233,7 +235,7 @@ def _backup_summaries(connection: Connection) -> dict[str, BackupSummary]:
         newest_of_pair = select(*pair, func.max(columns.created_s)).where(columns.state == BackupState.AVAILABLE.value)
         rows_of_pairs = connection.execute(newest_of_pair.group_by(*pair))
         good_s |= {f"{source_id}/{schedule_id}": time_s for source_id, schedule_id, time_s in rows_of_pairs}
-    failed = set()
+    failed: set[str] = set()
     for source_id, schedule_id, time_s in connection.execute(
         select(*pair, columns.created_s).where(columns.state.in_(latest.BAD))
     ):

@@ -111,7 +111,8 @@ def _fields(properties: Values) -> dict[str, Any]:
 
 async def _settings(step: Step) -> ScheduleSettings:
     """Return the schedule's settings, with the ids of its servers and volumes. The ids are saved for `observe`."""
-    fields = {"keep_hourly": 0} | _fields(step.properties)
+    fields = _fields(step.properties)
+    fields.setdefault("keep_hourly", 0)
     for name, constraint in _SOURCES.items():
         ids = {await resolve(step, constraint, each) for each in fields[name]}
         fields[name] = tuple(sorted(ids))
