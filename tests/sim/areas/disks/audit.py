@@ -67,7 +67,9 @@ def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None, dam
     """Where two copies of a set have equal stamps, they have equal data, unless it was damaged. Raises Violation.
 
     Files that the `best` record has dropped do not count: a repair may have been in one when its source deleted it.
+    A lazy disk that a failed creation has left fills itself, and nobody scrubs it. So its damage is never forgotten.
     """
+    is_leftover = bool(best and best.record and all(entry.disk.unfinished for entry in best.record.layout.entries))
     needed = [best.record.layout.files] if best and best.record else []
     for (first, ours), (second, theirs) in combinations(copies, 2):
         records = [each.status.record for each in (first, second) if each.status.record is not None]
@@ -77,6 +79,8 @@ def check_stamps(copies: list[tuple[Copy, CopyFolder]], best: Status | None, dam
             name = file_name(file)
             one, other = (each.files[name].cached if name in each.files else {} for each in (ours, theirs))
             for sector in sorted({sector for sector, _ in one.items() ^ other.items()}):
+                if is_leftover and sector in damage.harm_in(ours) | damage.harm_in(theirs):
+                    continue
                 key = region_key(file, sector * SECTOR_BYTES // first._geometry.region_bytes)
                 values = {one.get(sector, ZEROS), other.get(sector, ZEROS)}
                 has_equal_stamps = first._stamps.values.get(key, 0) == second._stamps.values.get(key, 0)
