@@ -28,6 +28,7 @@ from typing import Any, Final, TypeVar
 import structlog
 import trio
 
+from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, PowerState, Progress, Unreachable
 from scheduler.drivers.notes import Notes
 from scheduler.drivers.replication import RING_SR
@@ -517,7 +518,7 @@ class Hosts:
     # ----------------------------------------------------------------------------------------------------------- notes
 
     async def note(self, link: Link) -> None:
-        """Store what is known of a host, unless only its figures have changed. Raises TryAgain."""
+        """Store what is known of a host, unless only its figures or backups' snapshots have changed. Raises TryAgain."""
         async with link.noting:
             if link.was_away and not link.problem:
                 # Controllers that differ in this would undo each other's network plans for good.
@@ -526,9 +527,10 @@ class Hosts:
                 link.fenced_boot = stored.fenced_boot or link.fenced_boot
                 self.changed()
             if (report := link.report) is not None:
-                lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
+                disks = _lasting_disks(report)
+                lasting = (link.dead, report.host.uuid, report.boot, report.vms, disks)
                 addresses = report.host.address, report.ring_address
-                settings = (report.definitions, report.bridges, addresses, report.master_ids, _encryption_of(report))
+                settings = (report.definitions, report.bridges, addresses, report.master_ids, _encryption_of(disks))
                 if (lasting, settings) != link.noted:
                     note = Note(report, link.dead, report.boot if link.dead else link.fenced_boot)
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(note), 1))
@@ -779,9 +781,17 @@ def _figures_pause_s(link: Link, disk_count: int) -> float:
     return pause_s * zlib.crc32(link.agent.name.encode()) / (1 << 32)
 
 
-def _encryption_of(report: Report) -> list[tuple[str, bool] | None]:
+def _lasting_disks(report: Report) -> list[list[Disk]]:
+    """Return each storage's disks without the snapshots of backups, which come and go each minute."""
+    return [
+        [disk for disk in sr.disks if not (disk.snapshot_of and disk.disk_id.startswith(BACKUP_DISK))]
+        for sr in report.srs
+    ]
+
+
+def _encryption_of(disks: list[list[Disk]]) -> list[tuple[str, bool] | None]:
     """Return what lasts of each disk's encryption. A controller that starts while the host is away must know it."""
-    found = (disk.replication and disk.replication.encryption for sr in report.srs for disk in sr.disks)
+    found = (disk.replication and disk.replication.encryption for of_sr in disks for disk in of_sr)
     return [(each.master_id, each.has_plain_data) if each else None for each in found]
 
 

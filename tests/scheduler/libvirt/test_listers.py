@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 import trio
 
+from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import Refused, Unreachable
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.disks import DeleteDisk, MakeDisk
@@ -119,6 +120,17 @@ async def test_no_disk_is_forgotten_while_no_list_is_complete(site, autojump_clo
         assert not view.disks["free"].replication.answering
     await hosts.delete_disk(hosts.view.disks["d4"])
     assert hosts.view.disks.keys() == site.disks.keys()
+
+
+async def test_a_backups_snapshot_does_not_store_its_hosts_report_again(site, autojump_clock):
+    """A user's snapshot does."""
+    hosts = site.controller()
+    await hosts.refresh()
+    stored = dict(site.notes.values)
+    for name, is_stored in ((f"{BACKUP_DISK}1", False), ("mine", True)):
+        await hosts.call(uuid_of(8), MakeDisk(replace(held(name, 8), snapshot_of="d8")))
+        assert name in hosts.view.disks
+        assert (site.notes.values != stored) == is_stored
 
 
 async def test_growth_is_read_at_a_limited_rate_and_never_stored(site, autojump_clock, monkeypatch):
