@@ -14,6 +14,7 @@ class ListCopies(Call[Listing | None]):
 
     changes = False
     cancellable = True
+    keeps_connection = True  # each call about a disk asks all hosts, and a handshake costs more than the answer
 
     run: int = 0
     generation: int = 0

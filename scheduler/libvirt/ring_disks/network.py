@@ -37,7 +37,7 @@ from scheduler.libvirt.ring_disks.own_copy import OwnCopyPipe, Shared, answer_ow
 from scheduler.libvirt.ring_disks.pipes import SocketPipe
 from scheduler.libvirt.ring_disks.session import Session
 from scheduler.libvirt.ring_disks.store import LocalStore
-from scheduler.libvirt.wire import BROKEN, CONNECT_S, Access, Agent, Call, Frames, split_address
+from scheduler.libvirt.wire import BROKEN, CONNECT_S, UNIX, Access, Agent, Call, Frames, KeptConnections, split_address
 
 A = TypeVar("A")
 _Loop: TypeAlias = Callable[[socket.socket, Session], None]
@@ -99,6 +99,7 @@ class Sockets:
     def __init__(self, access: Access, find: Callable[[str], LocalStore | None]) -> None:
         self._access = access
         self._find = find
+        self.kept = KeptConnections()
         self._lock = threading.Lock()
         self._served: dict[socket.socket, threading.Thread] = {}
         self._sessions: set[_CountedSession] = set()
@@ -113,7 +114,8 @@ class Sockets:
 
     async def call(self, name: str, address: str, call: Call[A], heartbeat: Progress) -> A:
         """Send a call to the disk service at an address, and return its answer. Raises HypervisorError."""
-        return await Agent(name, address, self._access).call(call, heartbeat)
+        kept = None if address.startswith(UNIX) else self.kept  # a worker's socket has no TLS, and does not last
+        return await Agent(name, address, self._access, kept).call(call, heartbeat)
 
     async def connect(self, address: str, group: str = "") -> SocketPipe:
         """Return a pipe to the copies at an address; see `Network.connect`. Raises OSError."""

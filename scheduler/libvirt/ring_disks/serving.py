@@ -64,6 +64,7 @@ class Serving:
         keys = DiskKeys(partial(blocking, host.load_master_keys))
         machine = Machine(self.sockets, host.folder, blocking, soon, host.boot, Random(), time.time, keys, host.origins)
         self.node: Node = make_node(machine)
+        self.node.nursery.start_soon(self.sockets.kept.run)
         self.clients = Clients(self.node, pass_on)
 
     def error_of(self, error: OSError) -> HypervisorError:
