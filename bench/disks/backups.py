@@ -36,7 +36,7 @@ LOADS: Final = {
 _GIB: Final = 1 << 30
 _USED_BYTES: Final = 256 * MIB
 """The part of its disk that the guest writes."""
-_PERIOD_S_MIN: Final = 20.0
+_PERIOD_S: Final = 60.0
 _UNCHANGED_COUNT: Final = 10
 
 
@@ -96,13 +96,13 @@ async def _latencies_ms(uri: str, load: str, period_s: float, backups: _Backups 
 
 def _latency(store: Ring, rounds: int, period_s: float) -> Iterator[Figure]:
     """Compare a disk that is never backed up with one that is, in turns."""
+    backups = _Backups(store.hosts.all[0], "saved")
     for name in ("plain", "saved"):
         store.create(name, 5 * _GIB)
-        fio(store.uri(name), "--rw=write", "--bs=1m", "--rate=32m", f"--size={_USED_BYTES}")
-    backups = _Backups(store.hosts.all[0], "saved")
     trio.run(backups.take)
+    for name in ("plain", "saved"):  # the first backup then reads as much as the later ones
+        fio(store.uri(name), "--rw=write", "--bs=1m", "--rate=32m", f"--size={_USED_BYTES}")
     for load in LOADS:
-        trio.run(_latencies_ms, store.uri("saved"), load, period_s, None)  # what the first backup has to read
         ratios = []
         for _ in range(rounds):
             plain = trio.run(_latencies_ms, store.uri("plain"), load, period_s, None)
@@ -129,14 +129,14 @@ async def _unchanged_cpu_s(store: Ring, disk_id: str) -> float:
 
 
 def backups(folder: Path, rounds: int, seconds: float) -> Iterator[Figure]:
-    """Host `a` holds the disks, with TLS and encryption. `seconds` is the time between two backups."""
+    """Host `a` holds the disks, with TLS and encryption. Each run lasts one minute, whatever `seconds` says."""
     with ring_store(folder, tls=True, encrypts=True) as store:
         for size_gib in (1, 100):
             store.create("unchanged", size_gib * _GIB)
             cpu_s = trio.run(_unchanged_cpu_s, store, "unchanged")
             yield Figure(f"a backup of an unchanged disk of {size_gib} GiB", cpu_s * 1000, "ms of CPU")
             store.delete("unchanged")
-        yield from _latency(store, rounds, max(seconds, _PERIOD_S_MIN))
+        yield from _latency(store, rounds, _PERIOD_S)
 
 
 CASES: Final = {"backups": backups}

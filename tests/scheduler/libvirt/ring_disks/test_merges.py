@@ -61,6 +61,7 @@ async def test_scattered_sectors_are_merged_in_few_steps_and_keep_the_guests_lat
                     volume.write(file // 2, offset, length, content[offset], lambda is_done: None)
 
             with monkeypatch.context() as patch:
+                patch.setattr(merges, "_URGENT_PAGES_MAX", 0)  # so that it takes its turns
                 patch.setattr(volume.stream, "read", read_and_overwrite)
                 await merges.merge(volume, turn, lambda done: None)
             assert len(volume.layout.layers) == 1
@@ -68,6 +69,19 @@ async def test_scattered_sectors_are_merged_in_few_steps_and_keep_the_guests_lat
             assert {offset: await disk.read(offset, 4096) for offset in content} == content
     assert len(steps) == 2
     assert sum(steps) < PAGE_BYTES
+
+
+@pytest.mark.medium
+async def test_a_small_top_layer_does_not_wait_for_other_background_work(tmp_path):
+    async with services(tmp_path) as (a, _, _):
+        await a.create()
+        await a.snapshot("s")
+        async with a.open() as disk:
+            await disk.write(0, b"x" * MIB)
+            volume = held_back(a).volume
+            await a.call(ring.DeleteRingDisk("s"))
+            await merges.merge(volume, lambda size_bytes: pytest.fail("it has asked for a turn"), lambda done: None)
+            assert len(volume.layout.layers) == 1
 
 
 @pytest.mark.medium

@@ -453,7 +453,7 @@ CANARIES = (
     _bug("a page counts before it arrives", 1, Fetcher, "_record", _records_unsent_pages, (KILL,), also=LAZY),
     _bug("an outage loses pages", 1, Fetcher, "_insist", _takes_an_outage_for_a_loss, (KILL,), also=LAZY),
     # Backups
-    _bug("copies list no writes", 1, Copy, "_list_changes", _nothing, (KILL,), "back_up", also=OFTEN_BACKED_UP),
+    _bug("copies list no writes", 2, Copy, "_list_changes", _nothing, (KILL,), "back_up", also=OFTEN_BACKED_UP),
     _in_episode("a crash loses the changed blocks", 1, Copy, "written", _has_no_list, BACKUPS),
     _in_episode(
         "a power cut takes nothing from a list", 1, WriteList, "load", _ignores_dirty, BACKUPS, LISTS_IN_THE_DARK

@@ -149,6 +149,7 @@ def small_limits(
             (upkeep, "CHECK_EVERY_S", check_every_s),
             (merges, "_PAGES_AT_ONCE", 3),
             (merges, "_SPARSE_SHARE", 1.2),  # or few steps would have two sparse pages
+            (merges, "_URGENT_PAGES_MAX", 1),
             (merges, "_WAITING_IN_ORDER_MAX", 1),
             (upkeep, "ENTRIES_MAX", 20),
         ):
