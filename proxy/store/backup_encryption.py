@@ -12,6 +12,7 @@ Invariants:
 - A backup is plain only if a majority has said that the record is not on.
 - A key is in force only with data format 5, and is used only after a majority has its secret's copy (`secret_copies`).
 - No key and no sealed copy is ever deleted, and a recovered key never replaces a secret or comes into force.
+- A recovered key signs backups only in the buckets where its own cluster's recovery key has opened it.
 """
 
 from __future__ import annotations
@@ -58,12 +59,14 @@ class _Setting:
 
     earlier_targets   the buckets to which encrypted backups were replicated, by links that are removed
     locked_until_s    by the id of a key
+    signers           by bucket, the recovered keys that the cluster which fills it has made
     superseded_ids    the keys that a restored keyring lacked, and after which a new key was taken
     """
 
     is_on: bool = False
     earlier_targets: list[str] = field(default_factory=list)
     locked_until_s: dict[str, float] = field(default_factory=dict)
+    signers: dict[str, list[str]] = field(default_factory=dict)
     superseded_ids: list[str] = field(default_factory=list)
 
     @classmethod
@@ -157,12 +160,13 @@ class BackupEncryption:
         await self.add_key()
         await self._change(note)
 
-    async def add_recovered(self, values: Mapping[str, bytes]) -> None:
+    async def add_recovered(self, values: Mapping[str, bytes], *, are_own: bool = False) -> None:
         """Add keys by their ids, so that the backups which they have sealed can be opened here. Raises EncryptionRefused."""
+        name = backup_keys.REGAINED if are_own else backup_keys.RECOVERED
         known = {secret.id.hex(): secret.value for secret in backup_secrets(await self._keyring())}
         now_us = self._store.now_us()
         secrets = [
-            Secret(bytes.fromhex(key_id), backup_keys.RECOVERED, now_us, value)
+            Secret(bytes.fromhex(key_id), name, now_us, value)
             for key_id, value in values.items()
             if known.get(key_id) != value
         ]
@@ -170,6 +174,21 @@ class BackupEncryption:
             self._check_format()
             await self._keys.add_secrets(secrets)
             await self.store_copies()
+
+    async def add_signers(self, place: str, key_ids: Collection[str]) -> None:
+        """Let these recovered keys sign the backups in one bucket, which is `BUCKET` or `REMOTE/BUCKET`."""
+
+        def add(setting: _Setting) -> _Setting:
+            all_ids = sorted({*setting.signers.get(place, ()), *key_ids})
+            return replace(setting, signers={**setting.signers, place: all_ids})
+
+        if not set(key_ids) <= await self.signers(place):
+            await self._change(add)
+
+    async def signers(self, place: str) -> set[str]:
+        """Return the ids of the keyring's keys that sign backups in a bucket."""
+        own = {secret.id.hex() for secret in backup_secrets(await self._keyring()) if backup_keys.is_own(secret)}
+        return own.union((await self._setting()).signers.get(place, ()))
 
     async def find(self, key_id: str) -> Secret | None:
         """Return the backup key with an id in hex, or None. Any replica may answer, because a secret never changes."""
@@ -214,7 +233,7 @@ class BackupEncryption:
         if site_key is None:
             return {}
         copies = {KeyCopy(secret.id.hex(), site_key.salt): secret for secret in backup_secrets(keyring)}
-        return {copy: copy.seal(secret.value, site_key) for copy, secret in copies.items()}
+        return {copy: copy.seal(secret, site_key) for copy, secret in copies.items()}
 
     async def stored_copy(self, copy: KeyCopy, sealed: bytes) -> ObjectInfo | None:
         """Return a copy's object, or None unless it has this content."""

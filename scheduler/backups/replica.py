@@ -3,10 +3,10 @@
 Problem: replication copies objects in any order, so a manifest can be there before its data. And whoever has the bucket's
 keys can add objects, and can cover a locked one with a delete marker or with junk.
 
-Idea: a backup is complete if the bucket lists every object that its manifest names. An encrypted backup is *signed*: only a
-holder of its key can have made an object that opens under its name, so any version that opens will do. So will any version
-of a block of format 1 that matches its name. Everything else can be forged. Of that, the first sound version to arrive
-counts, and only if the caller accepts unsigned backups.
+Idea: a backup is complete if the bucket lists every object that its manifest names. A backup is *signed* if it is
+encrypted with a key of the cluster that fills the bucket: only a holder of the key can have made an object that opens under
+its name, so any version that opens will do. So will any version of a block of format 1 that matches its name. Everything
+else can be forged. Of that, the first sound version to arrive counts, and only if the caller accepts unsigned backups.
 
 Invariants:
 - The bucket is only read. `ReplicaBucket` has no method that writes.
@@ -49,7 +49,7 @@ _MANIFEST_NAME: Final = re.compile(r"manifests/([\w-]{1,64})/([\w-]{1,64})", re.
 
 
 class Unsigned(SchedulerError):
-    """The operator's choice: a backup is not encrypted, so anybody who can write to its bucket could have made it."""
+    """The operator's choice: a backup is not signed, so somebody who can write to its bucket could have made it."""
 
 
 class ReplicaBucket(Protocol):
@@ -71,6 +71,10 @@ class ReplicaBucket(Protocol):
         """Tell whether it has sealed backup keys, or this cluster has sent encrypted backups there."""
         ...
 
+    async def signers(self) -> set[str]:
+        """Return the ids of this cluster's keys that sign backups there."""
+        ...
+
 
 OpenBucket: TypeAlias = Callable[[str], AbstractAsyncContextManager[ReplicaBucket]]
 """Takes `BUCKET` or `REMOTE/BUCKET`."""
@@ -86,10 +90,15 @@ class Trust:
 
     find_key           returns the secret key with an id. Raises MissingKey
     accepts_unsigned   tells by a backup's id whether it may be unsigned
+    signs              tells by the ids of a backup and of its secret key whether that key is a signature
     """
 
     find_key: Callable[[str], Awaitable[BackupKey]] = _no_key
     accepts_unsigned: Callable[[str], bool] = lambda backup_id: True
+    signs: Callable[[str, str], bool] = lambda backup_id, key_id: False
+
+    def is_signed(self, manifest: Manifest) -> bool:
+        return manifest.is_encrypted and self.signs(manifest.record.id, manifest.key_id)
 
 
 WITHOUT_KEYS: Final = Trust()
@@ -100,7 +109,7 @@ class Found:
     """One backup in a bucket. `record` is None if its manifest can't be read.
 
     damage    why it can't be used, unless objects are only missing
-    key_id    the key that has signed it; empty if none has
+    key_id    the key that has encrypted it; empty if none has
     unread    UNSIGNED or NO_KEY, if that is why there is no record
     """
 
@@ -111,6 +120,7 @@ class Found:
     damage: str = ""
     key_id: str = ""
     unread: str = ""
+    is_signed: bool = False
 
     @property
     def state(self) -> str:
@@ -129,7 +139,7 @@ class Replica:
         self.source_id = source_id
         self.block_prefix = f"blocks/{source_id}/"
         self._bucket = bucket
-        self._trust = trust
+        self.trust = trust
 
     async def manifest(self, backup_id: str) -> Manifest:
         """Return a backup's manifest: a signed version, or else the first sound one to arrive.
@@ -145,10 +155,10 @@ class Replica:
                 try:
                     key_id = await trio.to_thread.run_sync(key_id_of, data)
                     key = await self.key(key_id)
-                    if key.is_secret:
+                    if key.is_secret and self.trust.signs(backup_id, key.id):
                         return await self._decode(backup_id, data, key)
-                    if not self._trust.accepts_unsigned(backup_id):
-                        raise _refusal(name, is_manifest=bool(key_id) or claims_format_1(data))
+                    if not self.trust.accepts_unsigned(backup_id):
+                        raise _refusal(name, key, is_manifest=bool(key_id) or claims_format_1(data))
                     if unsigned is None and missing_key is None:
                         unsigned = await self._decode(backup_id, data, key)
                 except MissingKey as error:
@@ -161,7 +171,7 @@ class Replica:
 
     async def key(self, key_id: str) -> BackupKey:
         """Return the key that a manifest names. Raises MissingKey."""
-        return PLAIN if key_id in ("", PLAIN.id) else await self._trust.find_key(key_id)
+        return PLAIN if key_id in ("", PLAIN.id) else await self.trust.find_key(key_id)
 
     async def block(self, digest: bytes) -> bytes:
         """Fetch a block of format 1 and check it. It stays compressed. Raises Damaged."""
@@ -227,7 +237,8 @@ class _Examination:
         except (SchedulerError, Refused) as error:
             damage = str(error)
         key_id = manifest.key_id if manifest.is_encrypted else ""
-        return Found(record.source_id, record.id, record, missing_count, damage, key_id)
+        is_signed = self._replica.trust.is_signed(manifest)
+        return Found(record.source_id, record.id, record, missing_count, damage, key_id, is_signed=is_signed)
 
     async def _of_lists(self, manifest: Manifest, progress: Progress) -> int:
         digests = manifest.digests()
@@ -332,8 +343,10 @@ def choose(found: Collection[Found], sources: Collection[str], backups: Collecti
     ]
 
 
-def _refusal(name: str, *, is_manifest: bool) -> SchedulerError:
+def _refusal(name: str, key: BackupKey, *, is_manifest: bool) -> SchedulerError:
     """Return the error for an object that had to be a signed manifest."""
+    if key.is_secret:
+        return Unsigned("it is not signed, because nothing shows that the bucket's own cluster has made its key")
     if is_manifest:
         return Unsigned("it is not signed, because it is not encrypted")
     return Damaged(f"object {name} is no manifest: it was damaged or altered, or a later version of Ringstead made it")

@@ -104,7 +104,7 @@ class RecoverBackup(Request["BackupWork"], action="backup-replica.recover"):
     """Copy a backup from `bucket`, which is `BUCKET` or `REMOTE/BUCKET`. For administrators only.
 
     `backup` is the record in its manifest there, with the project that gets it. The task is 0 if it is available already.
-    `allow_unsigned` says whether it may be one that is not encrypted. None: unless the bucket should have encrypted ones.
+    `allow_unsigned` says whether it may be one that is not signed. None: unless the bucket should have encrypted ones.
     """
 
     backup: BackupRecord

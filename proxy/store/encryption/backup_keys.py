@@ -6,7 +6,9 @@ to that bucket must not be able to slip in a key of their own.
 Idea: each backup key is sealed under a key that derives from a site key, and is stored as `keys/KEY/SALT` beside the
 backups. The salt and the recovery key give the site key again.
 
-    magic with version | the recovery key's id | the backup key under AES-256-GCM
+    magic with version | the recovery key's id | origin | the backup key under AES-256-GCM
+
+The origin says whether the cluster has made the key itself. Another cluster knows a recovered key, so that signs nothing.
 
 In the keyring a backup key is a secret that no key points to, like a site key. So no client can name it, and release 0.4
 reads and keeps it. The cluster's newest own one is in force. Those that a recovery has brought only open backups.
@@ -15,7 +17,7 @@ Rejected: sealing for the recovery key's public half. Anybody who knows that hal
 
 Invariants:
 - A copy opens only under its own name.
-- A name always has the same bytes. Its cipher key seals nothing else, so the nonce can be fixed.
+- A name and an origin always have the same bytes. Their cipher key seals nothing else, so the nonce can be fixed.
 """
 
 from __future__ import annotations
@@ -32,12 +34,16 @@ from proxy.store.encryption.recovery_key import ID_BYTES, SiteKey
 from proxy.store.model import Undecryptable
 
 OWN: Final = "backup key"
+REGAINED: Final = "regained backup key"
 RECOVERED: Final = "recovered backup key"
-"""The names of their secrets. No key's name has a space."""
+"""The names of their secrets. No key's name has a space. A regained key is an own one that the keyring had lost."""
 PREFIX: Final = "keys/"
 
 _MAGIC: Final = b"ringstead backup key 1\n"
-_HEAD_BYTES: Final = len(_MAGIC) + ID_BYTES
+_ORIGIN_AT: Final = len(_MAGIC) + ID_BYTES
+_HEAD_BYTES: Final = _ORIGIN_AT + 1
+_OWN_ORIGIN: Final = b"o"
+_OTHER_ORIGIN: Final = b"r"
 COPY_BYTES: Final = _HEAD_BYTES + 32 + 16
 _NAME: Final = re.compile(rf"{PREFIX}([0-9a-f]{{16}})/([0-9a-f]{{32}})")
 
@@ -59,30 +65,42 @@ class KeyCopy:
     def name(self) -> str:
         return f"{PREFIX}{self.key_id}/{self.salt.hex()}"
 
-    def seal(self, value: bytes, site_key: SiteKey) -> bytes:
+    def seal(self, secret: Secret, site_key: SiteKey) -> bytes:
         """Return the copy's content."""
-        head = _MAGIC + bytes.fromhex(site_key.recovery_id)
-        return head + self._cipher(site_key).encrypt(bytes(NONCE_BYTES), value, head)
+        origin = _OWN_ORIGIN if is_own(secret) else _OTHER_ORIGIN
+        head = _MAGIC + bytes.fromhex(site_key.recovery_id) + origin
+        return head + self._cipher(site_key, head).encrypt(bytes(NONCE_BYTES), secret.value, head)
 
     def unseal(self, sealed: bytes, site_key: SiteKey) -> bytes:
         """Return the backup key. Raises Undecryptable."""
+        head = sealed[:_HEAD_BYTES]
         try:
-            return self._cipher(site_key).decrypt(bytes(NONCE_BYTES), sealed[_HEAD_BYTES:], sealed[:_HEAD_BYTES])
+            return self._cipher(site_key, head).decrypt(bytes(NONCE_BYTES), sealed[_HEAD_BYTES:], head)
         except InvalidTag:
             raise Undecryptable(f"object {self.name} was damaged, altered or swapped") from None
 
-    def _cipher(self, site_key: SiteKey) -> AESGCM:
-        return AESGCM(site_key.derive(_MAGIC + self.name.encode()))
+    def _cipher(self, site_key: SiteKey, head: bytes) -> AESGCM:
+        return AESGCM(site_key.derive(_MAGIC + self.name.encode() + head))
 
 
 def claimed_recovery_id(sealed: bytes) -> str:
     """Return the id of the recovery key that a copy says it needs, or nothing. It is only good for a message."""
     is_copy = sealed.startswith(_MAGIC) and len(sealed) == COPY_BYTES
-    return sealed[len(_MAGIC) : _HEAD_BYTES].hex() if is_copy else ""
+    return sealed[len(_MAGIC) : _ORIGIN_AT].hex() if is_copy else ""
+
+
+def claims_own(sealed: bytes) -> bool:
+    """Tell whether the cluster that has sealed a key has also made it. That is certain once the copy has opened."""
+    return sealed[_ORIGIN_AT:_HEAD_BYTES] == _OWN_ORIGIN
+
+
+def is_own(secret: Secret) -> bool:
+    """Tell whether a secret is a backup key that this cluster has made."""
+    return secret.key_name in (OWN, REGAINED)
 
 
 def is_backup_secret(secret: Secret) -> bool:
-    return secret.key_name in (OWN, RECOVERED)
+    return secret.key_name in (OWN, REGAINED, RECOVERED)
 
 
 def backup_secrets(keyring: Keyring) -> list[Secret]:

@@ -251,7 +251,7 @@ class OldStoredSecrets:
         of_old_sites = {one.id: one for one in site_secrets(keyring) if self._is_old_time(one.created_us // 1_000_000)}
         for site_key in site_keys(Keyring(secrets=of_old_sites)):
             copy = KeyCopy(secret.id.hex(), site_key.salt)
-            if await BackupEncryption(self._store).stored_copy(copy, copy.seal(secret.value, site_key)):
+            if await BackupEncryption(self._store).stored_copy(copy, copy.seal(secret, site_key)):
                 is_old = True
         if is_old:
             found[kinds.BACKUP_KEY].append(secret.id.hex())

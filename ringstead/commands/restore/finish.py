@@ -208,7 +208,7 @@ async def _replicas(run: Run, sites: Sites, *, is_needed: bool) -> list[Candidat
             skipped = count_text(len(unread), "backup")
             click.echo(safe_text(f"Warning: {skipped} in {place} can't be used: {unread[-1].problem}"), err=True)
         if not run.dry_run:
-            await survey.keep_keys(survey.found)
+            await survey.keep_keys(survey.found, is_own_bucket=True)
         candidates += [
             Candidate(each.record, place, consent_for(each, survey.allow_unsigned))
             for each in survey.found

@@ -9,7 +9,7 @@ Invariant: a remote gets only GET and HEAD requests.
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Final
@@ -48,7 +48,7 @@ async def open_bucket(sites: Sites, place: str) -> AsyncIterator[ReplicaBucket]:
     with _explained(place):
         if remote:
             async with aclosing(sites.client((await sites.registry.read()).remote(remote), name)) as client:
-                yield RemoteBucket(client, place, partial(BackupEncryption(store).has_sent_to, place))
+                yield RemoteBucket(client, place, BackupEncryption(store))
         elif (account := await BucketNames(store, store.now_us).owner(name.encode())) is None:
             raise RequestError(f"this cluster has no bucket {name}; for one at a remote, write REMOTE/BUCKET")
         else:
@@ -99,6 +99,10 @@ class LocalBucket:
     async def expects_signed(self) -> bool:
         return bool(await sealed_copies(self))
 
+    async def signers(self) -> set[str]:
+        with _explained(self._title):
+            return await BackupEncryption(self._store).signers(self._title)
+
     async def _open(self, name: str, bytes_max: int) -> list[OpenObject]:
         """Open each version of an object that is readable and not larger than `bytes_max`."""
         found = []
@@ -122,14 +126,12 @@ class LocalBucket:
 
 
 class RemoteBucket:
-    """A bucket of a remote. Messages call it `title`. `got_encrypted` tells whether it got encrypted backups from here."""
+    """A bucket of a remote. Messages call it `title`. `encryption` is this cluster's."""
 
-    def __init__(
-        self, client: RemoteClient, title: str, got_encrypted: Callable[[], Awaitable[bool]] | None = None
-    ) -> None:
+    def __init__(self, client: RemoteClient, title: str, encryption: BackupEncryption | None = None) -> None:
         self._client = client
         self._title = title
-        self._got_encrypted = got_encrypted
+        self._encryption = encryption
 
     async def names(self, prefix: str) -> set[str]:
         with _explained(self._title):
@@ -157,9 +159,13 @@ class RemoteBucket:
 
     async def expects_signed(self) -> bool:
         with _explained(self._title):
-            if self._got_encrypted is not None and await self._got_encrypted():
+            if self._encryption is not None and await self._encryption.has_sent_to(self._title):
                 return True
         return bool(await sealed_copies(self))
+
+    async def signers(self) -> set[str]:
+        with _explained(self._title):
+            return set() if self._encryption is None else await self._encryption.signers(self._title)
 
     async def _arrival(self, name: str, version_id: str) -> list[str]:
         """Return a key that sorts a version by when it arrived at the remote.

@@ -127,7 +127,8 @@ async def fetch_backup(job: Job) -> Outcome:
         if is_repair:
             manifest = await repository.read_manifest(backup.id)
         else:
-            manifest = _as_stored_here(await replica.manifest(backup.id), backup, job.tools.now_s())
+            found = await replica.manifest(backup.id)
+            manifest = _as_stored_here(found, backup, job.tools.now_s(), is_signed=replica.trust.is_signed(found))
         added_bytes = None
         if manifest.has_trees:
             added_bytes = await _take_trees(job, repository, replica, manifest, is_repair=is_repair)
@@ -148,10 +149,11 @@ async def fetch_backup(job: Job) -> Outcome:
 async def _trust(job: Job, repository: Repository, bucket: ReplicaBucket) -> Trust:
     consent = job.data(RecoverData).allow_unsigned
     accepts_unsigned = not await bucket.expects_signed() if consent is None else consent
-    return Trust(repository.store.key, lambda backup_id: accepts_unsigned)
+    signers = await bucket.signers()
+    return Trust(repository.store.key, lambda backup_id: accepts_unsigned, lambda backup_id, key_id: key_id in signers)
 
 
-def _as_stored_here(found: Manifest, backup: BackupRecord, now_s: float) -> Manifest:
+def _as_stored_here(found: Manifest, backup: BackupRecord, now_s: float, *, is_signed: bool) -> Manifest:
     """Return the bucket's manifest with this cluster's record and locks.
 
     Its deletion has to sweep: failed attempts can leave objects, and an unsigned tree can name an object at another place.
@@ -161,7 +163,7 @@ def _as_stored_here(found: Manifest, backup: BackupRecord, now_s: float) -> Mani
         return replace(found, record=record)
     until_s = max(record.locked_until_s, record.blocks_locked_until_s)
     locked = (locks.Locked(found.number, until_s, locks.STEP_S_MAX),) if record.locked_until_s > now_s else ()
-    base_digest = found.base_digest if found.is_encrypted else b""  # the collector believes it
+    base_digest = found.base_digest if is_signed else b""  # the collector believes it
     return replace(found, record=record, locks=locked, needs_sweep=True, base_digest=base_digest)
 
 

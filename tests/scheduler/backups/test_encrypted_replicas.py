@@ -18,7 +18,7 @@ from ringstead.health.backup_keys import backup_key_findings
 from ringstead.services.controller.replica_buckets import open_bucket
 from scheduler.backups import replica, tree
 from scheduler.backups.manifest import Manifest, encode
-from scheduler.backups.sealing import PLAIN
+from scheduler.backups.sealing import PLAIN, BackupKey
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.formats.zstd import zstd
 from scheduler.lifecycle.servers.new_server import NewServer
@@ -197,6 +197,39 @@ async def test_a_signed_manifest_wins_over_an_earlier_forgery(vault):
     await replace_object(vault.bucket, name, vault.forged_manifest())
     await vault.bucket.put(name, good)
     assert [each.key_id for each in (await surveyed(vault, allow_unsigned=True)).found] == [vault.manifest.key_id] * 2
+
+
+async def test_a_recovered_key_signs_nothing_in_the_bucket_of_the_cluster_that_recovered_it(vault, new_site):
+    """The site that made the key can write there. The cluster itself and a new one both want consent."""
+    theirs = BackupKey("ab" * 8, b"v" * 32)
+    await BackupEncryption(vault.store).add_recovered({theirs.id: theirs.value})
+    await vault.replicate()
+    record = replace(vault.second, id="forged", name="forged", created_s=vault.second.created_s + 1)
+    empty = replace(vault.manifest.trees[0], branches={}, block_count=0)
+    forged = encode(Manifest(record, (), {}, (empty,), theirs.id, 3), theirs)
+    await vault.bucket.put(f"manifests/{record.source_id}/forged", forged)
+
+    for view, keys in ((vault, ()), (await view_from(new_site, vault), (RECOVERY_KEY,))):
+        assert [each.state for each in (await surveyed(view, *keys)).found] == ["complete", "complete", "unsigned"]
+        accepted = await surveyed(view, *keys, allow_unsigned=True)
+        assert [consent_for(each, True) for each in accepted.found] == [False, False, True]
+        await accepted.keep_keys(accepted.found)
+        assert [each.state for each in (await surveyed(view)).found] == ["complete", "complete", "unsigned"]
+        for consent in (None, False):
+            assert "is not signed" in (await view.site.attempt(view.recover(record, consent))).error
+        assert set((await recover_all(view, allow_unsigned=True)).values()) == {""}
+    await vault.replicate()
+    assert [each.state for each in await compared(vault)] == ["complete"] * 3
+
+
+async def test_a_lost_key_stays_the_clusters_own(vault, new_site):
+    """A restored cluster gets it back with its site key, and seals it as before. A new key comes into force."""
+    new = await view_from(new_site, vault)
+    await new.store.keys.set_site_key(SITE_KEY, replaces=None)
+    assert set((await recover_all(new)).values()) == {""}
+    name = await key_name(vault)
+    assert await new_site.objects.get(name) == await vault.bucket.read(name)
+    assert (await new_site.objects.current_key()).id not in (PLAIN.id, vault.manifest.key_id)
 
 
 async def test_an_accepted_forgery_replaces_no_object_of_an_encrypted_backup(vault):

@@ -151,8 +151,6 @@ async def test_a_forged_manifest_does_not_replace_the_first(vault):
     for headers in ({}, {"x-amz-ringstead-replica": f"version {early} {early}"}):
         assert (await peer_site.world.main("PUT", f"/{peer_site.name}/{name}", forged, headers)).status == 200
     for sites, place in ((vault.sites, vault.place), (peer_site.sites, peer_site.name)):
+        trust = Trust(vault.site.objects.key, signs=lambda backup_id, key_id: True)
         async with open_bucket(sites, place) as bucket:
-            assert (
-                await Replica(bucket, vault.second.source_id, Trust(vault.site.objects.key)).manifest(vault.second.id)
-                == vault.manifest
-            )
+            assert await Replica(bucket, vault.second.source_id, trust).manifest(vault.second.id) == vault.manifest

@@ -75,6 +75,12 @@ class OtherSite:
 
     arrivals = versions
 
+    async def expects_signed(self) -> bool:
+        return False
+
+    async def signers(self) -> set[str]:
+        return {key.id for key in KEYS}
+
 
 class Backups(Clients):
     """A controller with a schedule, a guest that writes, and an operator who makes, deletes and restores backups."""

@@ -149,6 +149,9 @@ def _note_unsigned(chosen: Sequence[Found], place: str) -> None:
     if count := sum(bool(each.record and not each.key_id) for each in chosen):
         counted = count_text(count, "backup")
         click.echo(f"note: {counted} without encryption, which whoever can write to {place} could forge", err=True)
+    if count := sum(bool(each.key_id and not each.is_signed) for each in chosen):
+        counted = count_text(count, "backup")
+        click.echo(f"note: {counted} under the key of another cluster, which could forge such backups", err=True)
 
 
 async def _check_projects(sites: Sites, projects: set[str]) -> None:

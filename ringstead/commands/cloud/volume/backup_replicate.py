@@ -158,9 +158,15 @@ async def survey_both(
     await keys.open(())
     here = await surveyed(local, "this cluster's backups", trust=Trust(keys.find))
     unsigned_ids = {each.id for each in here if each.record and not each.key_id}
+    key_ids = {each.id: each.key_id for each in here}
+
+    def is_expected(backup_id: str, key_id: str) -> bool:
+        """A recovered backup is complete under the key that it has here."""
+        return keys.signs(backup_id, key_id) or key_ids.get(backup_id) == key_id
+
     async with open_bucket(sites, place) as bucket:
         is_strict = await bucket.expects_signed() or any(each.key_id for each in here)
-        trust = Trust(keys.find, lambda backup_id: not is_strict or backup_id in unsigned_ids)
+        trust = Trust(keys.find, lambda backup_id: not is_strict or backup_id in unsigned_ids, is_expected)
         there = await surveyed(bucket, place, verify=verify, trust=trust)
         obstacles = await recovery_obstacles(sites.store, bucket, {each.key_id for each in there if each.key_id})
     for position, each in enumerate(there):

@@ -29,7 +29,7 @@ UNSIGNED_ADVICE: Final = "add --allow-unsigned if you trust everybody who could 
 allow_unsigned_option = click.option(
     "--allow-unsigned",
     is_flag=True,
-    help="Also take replicated backups that are not encrypted, and so could be forged.",
+    help="Also take replicated backups that are not signed, and so could be forged.",
 )
 
 
@@ -43,10 +43,13 @@ class RecoverySurvey:
     found: list[Found]
     allow_unsigned: bool | None
     keys: BucketKeys
+    place: str
 
-    async def keep_keys(self, backups: Iterable[Found]) -> None:
+    async def keep_keys(self, backups: Iterable[Found], *, is_own_bucket: bool = False) -> None:
         """Add the keys of these backups to the keyring. Raises StoreError."""
-        await self.keys.keep({each.key_id for each in backups if each.key_id})
+        key_ids = {each.key_id for each in backups if each.key_id}
+        if await self.keys.keep(key_ids, self.place, is_own_bucket=is_own_bucket):
+            click.echo("note: this cluster had lost a backup key; later backups are encrypted with a new one", err=True)
 
 
 async def survey_for_recovery(
@@ -63,10 +66,10 @@ async def survey_for_recovery(
     consent = None
     if allow_unsigned or recovery_keys or await bucket.expects_signed():
         consent = allow_unsigned
-    found = await surveyed(bucket, place, trust=Trust(keys.find, lambda backup_id: consent is not False))
-    return RecoverySurvey(found, consent, keys)
+    trust = Trust(keys.find, lambda backup_id: consent is not False, keys.signs)
+    return RecoverySurvey(await surveyed(bucket, place, trust=trust), consent, keys, place)
 
 
 def consent_for(found: Found, consent: bool | None) -> bool | None:
     """Return `RecoverBackup.allow_unsigned` for a backup. One that was signed must still be so when it is copied."""
-    return False if found.key_id else consent
+    return False if found.is_signed else consent
