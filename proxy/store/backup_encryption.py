@@ -35,10 +35,12 @@ from proxy.store.encryption.recovery_key import current_site_key
 from proxy.store.model import (
     EncryptionRefused,
     KeysUnavailable,
+    ListQuery,
     NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
     PutObjectRequest,
+    Unavailable,
 )
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.stored import JSON
@@ -96,6 +98,24 @@ class BackupEncryption:
         """Encrypt all later backups. Raises EncryptionRefused."""
         self._check_format()
         await self._change(lambda setting: replace(setting, is_on=True))
+
+    async def may_begin_unasked(self) -> bool:
+        """Tell whether the first controller of a new cluster would turn encryption on in this store.
+
+        It needs data format 5, and no backup. If replication runs, it also needs a recovery key for the replicas.
+        """
+        with suppress(NoSuchContainer):
+            page = await self._store.list_objects(RESERVED_ACCOUNT, CONTAINER, ListQuery(b"manifests/", limit=1))
+            if page.container.consistency.degraded:
+                raise Unavailable("too few devices answer to tell whether there are backups")
+            if page.items:
+                return False
+        if any(link.enabled for link in await backup_links(self._store)) and await self._keys.site_key() is None:
+            return False
+        cluster = self._store.cluster
+        if not any(replica.client.connected for replica in cluster.replicas.values()):
+            raise Unavailable("no device answers")
+        return has_format_5(cluster)
 
     async def needs_recovery_key(self) -> bool:
         """Tell whether replicas of this cluster's backups, present or future, open only with a recovery key."""

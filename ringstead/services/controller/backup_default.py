@@ -4,7 +4,8 @@ Problem: a cloud is known to be new only before its first pool or flavor, and th
 
 Idea: the controller notes in its database that the cloud is new. It stores the setting as soon as it can, and then removes
 the note. A cloud whose database was lost looks new too. So the default does not apply if the store is not upgraded, has
-backups, or replicates them: the replicas would need a recovery key that nobody has made.
+backups, or replicates without a recovery key, which the replicas would need. `backup replicate` can run before the first
+controller, so it makes that key wherever the default may still apply.
 
 Invariant: no backup begins before the note is settled.
 """
@@ -19,11 +20,8 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from proxy.store.backup_container import CONTAINER, backup_links
 from proxy.store.backup_encryption import BackupEncryption
-from proxy.store.data_format import has_format_5
-from proxy.store.model import NoSuchContainer, StoreError, Unavailable
-from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead_common.trio_waiting import polls
 from scheduler.lifecycle.servers.default_flavors import is_new_cloud
@@ -66,23 +64,11 @@ class BackupDefault:
         if self._is_settled:
             return
         if await self._database.transact(lambda connection: read_note(connection, _NO_POOL, _NOTE)):
-            if await self._is_store_new():
-                await BackupEncryption(self._store).turn_on()
+            encryption = BackupEncryption(self._store)
+            if await encryption.may_begin_unasked():
+                await encryption.turn_on()
             await self._database.transact(lambda connection: write_note(connection, _NO_POOL, _NOTE, None))
         self._is_settled = True
-
-    async def _is_store_new(self) -> bool:
-        """Tell whether the store has data format 5, and neither backups nor a target for them. Raises Unavailable."""
-        with suppress(NoSuchContainer):
-            container = await self._store.head_container(RESERVED_ACCOUNT, CONTAINER)
-            if container.consistency.degraded:
-                raise Unavailable("too few devices answer to tell whether there are backups")
-            if container.object_count or await backup_links(self._store):
-                return False
-        cluster = self._store.cluster
-        if not any(replica.client.connected for replica in cluster.replicas.values()):
-            raise Unavailable("no device answers")
-        return has_format_5(cluster)
 
 
 def _note_if_new(connection: Connection) -> None:

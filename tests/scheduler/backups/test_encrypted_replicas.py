@@ -5,16 +5,18 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+import trio
 
 from proxy.store.backup_container import CONTAINER
 from proxy.store.backup_encryption import BackupEncryption
 from proxy.store.encryption.recovery_key import RecoveryKey
 from proxy.store.names import RESERVED_ACCOUNT
-from ringstead.commands.cloud.volume.backup_replicate import survey_both
+from ringstead.commands.cloud.volume.backup_replicate import note_plain_backups, survey_both
 from ringstead.commands.cloud.volume.backup_survey import consent_for, survey_for_recovery
 from ringstead.commands.restore import backup_key, finish
 from ringstead.commands.restore.run import Run
 from ringstead.health.backup_keys import backup_key_findings
+from ringstead.services.controller.backup_default import BackupDefault
 from ringstead.services.controller.replica_buckets import open_bucket
 from scheduler.backups import replica, tree
 from scheduler.backups.manifest import Manifest, encode
@@ -24,8 +26,10 @@ from scheduler.formats.zstd import zstd
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records.volume.backups import BackupRecord, BackupUsageRecord
 from scheduler.requests import backups, servers
+from scheduler.sql.database import Database
 from tests.proxy.sites.conftest import minio, peer, plain, plain_or_none, there  # noqa: F401
 from tests.scheduler.backups.vault import ENCRYPTED, LISTS, RECOVERY_KEY, SITE_KEY, TREES, Vault
+from tests.scheduler.lifecycle.world import memory_engine
 from tests.scheduler.site import running_site
 
 pytestmark = pytest.mark.slow
@@ -371,3 +375,23 @@ async def test_compare_and_status_want_a_recovery_key(site, peer):  # noqa: F811
         "no recovery key opens it; run `ringstead key recovery create`"
     }
     assert [each.remedy for each in await backup_key_findings(vault.store)] == ["run `ringstead key recovery create`"]
+
+
+@pytest.mark.parametrize("has_backups", [False, True])
+async def test_replication_before_the_first_controller_keeps_the_default(site, peer, capsys, has_backups):  # noqa: F811
+    """The command makes the recovery key that the default needs. With older backups it only says that they are plain."""
+    vault = Vault(site, peer)
+    await vault.connect()
+    if has_backups:
+        await site.objects.put("manifests/source/backup", b"")
+    encryption = BackupEncryption(vault.store)
+    assert await encryption.may_begin_unasked() is not has_backups
+    await vault.link()
+    await note_plain_backups(vault.store)
+    assert "sent without encryption" in capsys.readouterr().err
+    await vault.store.keys.set_site_key(SITE_KEY, replaces=None)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(BackupDefault(Database(memory_engine(), in_threads=False), vault.store).run)
+    assert await encryption.is_on() is not has_backups
+    await note_plain_backups(vault.store)
+    assert bool(capsys.readouterr().err) is has_backups

@@ -25,6 +25,7 @@ from ringstead.errors import RingsteadError, UsageError
 if TYPE_CHECKING:
     from proxy.sites.service import Sites
     from proxy.store.bucket_settings.settings import ContainerSettings
+    from proxy.store.store import ObjectStore
     from scheduler.backups.replica import Found, ReplicaBucket, Trust
 
 T = TypeVar("T")
@@ -76,7 +77,7 @@ def replicate(
     """Replicate all projects' backups to another site.
 
     Existing and new backups are copied in the background. Repeat the command to change an option; the others stay. Without
-    options it shows the backlog. If backups are encrypted and the cluster has no recovery key, it makes and prints one.
+    options it shows the backlog. If backups are encrypted, or there is none yet, it makes and prints a missing recovery key.
     """
     from proxy.store.backup_encryption import BackupEncryption
     from ringstead.commands.access import Target
@@ -98,7 +99,9 @@ def replicate(
             await stop_link(sites, source, target, as_json)
             return 0
         if sets or target is not None:
-            needs_key = changes.get("enabled", True) and await encryption.needs_recovery_key()
+            needs_key = changes.get("enabled", True) and (
+                await encryption.needs_recovery_key() or await encryption.may_begin_unasked()
+            )
             if needs_key and as_json:  # it is refused before anything has changed
                 await ensure_recovery_key(sites.store, key_file, as_json=True)
             await set_link(sites, source, target, changes, rate, create=create)
@@ -106,9 +109,24 @@ def replicate(
                 await ensure_recovery_key(sites.store, key_file, as_json=False)
         if wait or sets or target is not None:
             await encryption.store_copies()
+        await note_plain_backups(sites.store)
         return await show(sites, source, target, wait=wait, as_json=as_json)
 
     return with_replicas(data, config, run)
+
+
+async def note_plain_backups(store: ObjectStore) -> None:
+    """Say so if new backups are replicated without encryption."""
+    from proxy.store.backup_container import backup_links
+    from proxy.store.backup_encryption import BackupEncryption
+
+    encryption = BackupEncryption(store)
+    if not any(link.enabled for link in await backup_links(store)) or await encryption.is_on():
+        return
+    remedy = "`ringstead backup encrypt` changes that"
+    if await encryption.may_begin_unasked():
+        remedy += ", and so does the first start of a new cluster's controller"
+    click.echo(f"note: backups are sent without encryption, so the target can read and forge them; {remedy}", err=True)
 
 
 @click.command()

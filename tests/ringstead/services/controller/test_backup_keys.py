@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from proxy.store import backup_encryption
 from proxy.store.backup_encryption import LOCK_STEP_S, RECORD, BackupEncryption
 from proxy.store.encryption.backup_keys import OWN, KeyCopy
 from proxy.store.encryption.keyring import Keyring
 from proxy.store.encryption.recovery_key import RecoveryKey, site_secrets
 from proxy.store.model import EncryptionRefused, KeyNotFound
-from ringstead.services.controller import backup_default
 from ringstead.services.controller.backup_default import BackupDefault
 from ringstead.services.controller.backup_store import COPIES_CHECKED_S, StoreBackups
 from scheduler.backups.errors import MissingKey
@@ -144,7 +144,7 @@ async def test_only_a_new_cloud_encrypts_unasked(site, nursery, monkeypatch, his
     elif history == "backups":
         await StoreBackups(store).put("manifests/source/backup", b"")
     elif history:
-        monkeypatch.setattr(backup_default, "has_format_5", lambda cluster: False)
+        monkeypatch.setattr(backup_encryption, "has_format_5", lambda cluster: False)
     await nursery.start(BackupDefault(database, store).run)
     assert await BackupEncryption(store).is_on() is (not history)
 
