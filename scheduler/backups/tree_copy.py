@@ -9,6 +9,7 @@ written.
 
 Invariants:
 - An object is written only after it has been authenticated and checked against its place in the tree. It is then read back.
+- An object from the bucket is stored with the lock that the manifests here claim for it. Later backups inherit the claim.
 - An object that opens with another secret key of the source is never replaced. A forged tree could name it.
 """
 
@@ -22,6 +23,7 @@ from typing import TypeVar
 import trio
 
 from scheduler.backups.errors import Damaged, MissingKey
+from scheduler.backups.locks import Locked, locked_until_s
 from scheduler.backups.manifest import Manifest, key_id_of
 from scheduler.backups.parallel import for_each
 from scheduler.backups.replica import Replica
@@ -35,9 +37,20 @@ P = TypeVar("P")
 
 
 class TreeCopy:
-    """One attempt to copy a backup with this key. With `is_repair` its manifest is here, and whole objects stay."""
+    """One attempt to copy a backup with this key. With `is_repair` its manifest is here, and whole objects stay.
 
-    def __init__(self, repository: Repository, replica: Replica, key: BackupKey, *, is_repair: bool) -> None:
+    `read_claims` returns the locks in force of the manifests here that may name a missing object. It is called at most once.
+    """
+
+    def __init__(
+        self,
+        repository: Repository,
+        replica: Replica,
+        key: BackupKey,
+        read_claims: Callable[[], Awaitable[Sequence[Locked]]],
+        *,
+        is_repair: bool,
+    ) -> None:
         self.added_bytes: int | None = 0
         """What the store has grown by; None if it had some of the objects."""
         self._repository = repository
@@ -48,6 +61,10 @@ class TreeCopy:
         self._local = TreeReader(repository.source_id, store_loader(repository.store, key, certain=True))
         self._unwritten: dict[str, bytes] = {}
         """The objects that are loaded, and wait for their check."""
+        self._fetched: set[str] = set()
+        self._read_claims = read_claims
+        self._claims: Sequence[Locked] | None = None
+        self._reading_claims = trio.Lock()
         self._other_keys: list[BackupKey] | None = None
 
     async def run(self, manifest: Manifest, neighbours: Sequence[Manifest], progress: Progress) -> None:
@@ -92,6 +109,7 @@ class TreeCopy:
                 return content
             await self._check_unowned(name, present)
         self._unwritten[name], content = await self._replica.fetch(self._key, name, bytes_max)
+        self._fetched.add(name)
         return content
 
     async def _write(self, ref: Ref) -> None:
@@ -99,11 +117,20 @@ class TreeCopy:
         sealed = self._unwritten.pop(name, None)
         if sealed is None:
             return
-        await self._repository.store.put(name, sealed)
+        until_s = await self._claimed_until_s(ref) if name in self._fetched else 0.0
+        self._fetched.discard(name)
+        await self._repository.store.put(name, sealed, locked_until_s=until_s)
         if await self._repository.store.get(name) != sealed:
             raise Damaged(f"object {name} does not match its checksum after it was stored")
         if self.added_bytes is not None:
             self.added_bytes += len(sealed)
+
+    async def _claimed_until_s(self, ref: Ref) -> float:
+        """Return until when a manifest here may count on an object's lock; 0 if none does."""
+        async with self._reading_claims:
+            if self._claims is None:
+                self._claims = await self._read_claims()
+        return locked_until_s(self._claims, ref.number)
 
     async def _check_unowned(self, name: str, present: bytes) -> None:
         """Raise Damaged if an object belongs to a backup here that has another secret key."""

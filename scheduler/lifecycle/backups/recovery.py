@@ -17,8 +17,8 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -29,6 +29,7 @@ from sqlalchemy import Connection
 from scheduler.backups import locks, policy
 from scheduler.backups.errors import Damaged, MissingKey
 from scheduler.backups.manifest import Manifest
+from scheduler.backups.parallel import for_each
 from scheduler.backups.replica import Replica, ReplicaBucket, Trust
 from scheduler.backups.repository import Repository
 from scheduler.backups.tree import data_prefix
@@ -174,11 +175,40 @@ async def _take_trees(
     if not (is_repair or job.tools.has_format_5()):
         raise Refused("this backup can be recovered once all nodes are upgraded; run `ringstead upgrade finish`")
     neighbours = [] if is_repair else [each async for each in _neighbours(job, manifest.record, TREE_NEIGHBOURS_MAX)]
-    copy = TreeCopy(repository, replica, await replica.key(manifest.key_id), is_repair=is_repair)
+    read_claims = partial(_lock_claims, job, repository, manifest.key_id, neighbours, is_repair=is_repair)
+    copy = TreeCopy(repository, replica, await replica.key(manifest.key_id), read_claims, is_repair=is_repair)
     await copy.run(manifest, neighbours, job.progress)
     if locks.locked_until_s(manifest.locks, 0) > job.tools.now_s():
         await repository.lock_trees(manifest, covered=0)
     return copy.added_bytes
+
+
+async def _lock_claims(
+    job: Job, repository: Repository, key_id: str, neighbours: Sequence[Manifest], *, is_repair: bool
+) -> list[locks.Locked]:
+    """Return the locks in force that the manifests with this key claim.
+
+    A repair reads all manifests. For a new backup its neighbours stand for the good ones, because they have all that it
+    shares with those. Otherwise each of thousands of recoveries would read all earlier ones.
+    """
+    prefix = repository.manifest_prefix
+    ids = {name.removeprefix(prefix) for name in await repository.store.names(prefix)}
+    if not is_repair:
+        records = await job.tools.database.transact(
+            lambda connection: store.all_of(connection, BackupRecord, source_id=repository.source_id)
+        )
+        ids -= {each.id for each in policy.good(records)}
+    claims = {claim for each in neighbours if each.key_id == key_id for claim in each.locks}
+
+    async def add_claims(backup_id: str) -> None:
+        with suppress(Damaged, MissingKey):  # no backup builds on it
+            manifest = await repository.read_manifest(backup_id)
+            if manifest.key_id == key_id:
+                claims.update(manifest.locks)
+
+    await for_each(add_claims, sorted(ids))
+    now_s = job.tools.now_s()
+    return [claim for claim in claims if claim.until_s > now_s]
 
 
 async def _listed_bytes(repository: Repository) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import replace
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from sqlalchemy import delete
@@ -141,6 +141,19 @@ async def test_a_record_without_data_gets_it_back_with_its_lock(site, vault):
     await site.do(vault.recover(vault.second))
     assert not await site.objects.delete(vault.own_block)
     await site.do(backups.VerifyBackup("second", "demo"))
+
+
+async def test_a_repair_locks_an_object_that_a_locked_backup_shares(site, peer):  # noqa: F811
+    """`second` has no lock. Later backups believe that `locked` has locked all that the two share."""
+    vault = await Vault(site, peer).fill(ENCRYPTED)
+    lost = await site.objects.get(vault.own_block)
+    with patch.object(type(site.objects), "lock", AsyncMock()):  # so that the object can be lost
+        await site.backup("locked", volume="data", lock_s=3600)
+    assert await site.objects.delete(vault.own_block)
+    assert "is missing" in (await site.attempt(backups.VerifyBackup("second", "demo"))).error
+    await site.do(vault.recover(vault.second))
+    assert not await site.objects.delete(vault.own_block)
+    assert await site.objects.get(vault.own_block) == lost
 
 
 async def test_a_forged_manifest_does_not_replace_the_first(vault):
