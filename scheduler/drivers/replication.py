@@ -204,6 +204,10 @@ class RingVerbs(Protocol):
         """Write the sectors of a range that are still lost, and no others. `data` covers the range; None means zeros."""
         ...
 
+    async def give_up_origin(self, disk_id: str) -> None:
+        """Have a lazy disk and its snapshots take zeros for all that they have not fetched."""
+        ...
+
     async def recover(self, disk_id: str, stores: Sequence[str]) -> None:
         """Go on from the copy in the first of these stores, and fill the others. Raises WrongState if a majority answers."""
         ...

@@ -9,7 +9,7 @@ from scheduler.requests.base import AnswerJson, InProject, Request
 if TYPE_CHECKING:
     from scheduler.answers.storage import RingUpkeep
     from scheduler.lifecycle.ring_upkeep.conversions import ConversionProgress, Conversions
-    from scheduler.lifecycle.ring_upkeep.lost_sectors import SectorRepair
+    from scheduler.lifecycle.ring_upkeep.lost_sectors import FailedFetch, SectorRepair
     from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery
 
 
@@ -43,6 +43,16 @@ class RepairRingDisks(InProject["SectorRepair"], action="storage.repair"):
     is_server: bool = False
     backup: str = ""
     zero: bool = False
+
+
+class GiveUpFetches(InProject["tuple[FailedFetch, ...]"], action="storage.repair"):
+    """Have a volume, or each of a server's disks, take zeros for what it cannot fetch from its backup.
+
+    The answer has the disks whose fetch fails. Only those with an id in `accepted` change, so without any it is the plan.
+    """
+
+    is_server: bool = False
+    accepted: tuple[str, ...] = ()
 
 
 class RecoverRingDisks(InProject["tuple[DiskRecovery, ...]"], action="storage.recover"):

@@ -27,6 +27,7 @@ from scheduler.libvirt.calls.ring import (
     Configure,
     ConfigureRing,
     EncryptRingDisk,
+    GiveUpOrigin,
     ListSilentHosts,
     ReadRingConfig,
     RecoverRingDisk,
@@ -207,5 +208,6 @@ HANDLERS: Final[Handlers] = {
     ScrubRingDisk: pass_on,
     EncryptRingDisk: pass_on,
     RewriteLostSectors: pass_on,
+    GiveUpOrigin: pass_on,
     RecoverRingDisk: pass_on,
 }

@@ -356,6 +356,13 @@ class RewriteLostSectors(Call[None]):
 
 
 @dataclass(frozen=True)
+class GiveUpOrigin(Call[None]):
+    """Have a lazy disk and its snapshots take zeros for all that they have not fetched. Other disks stay as they are."""
+
+    disk_id: str
+
+
+@dataclass(frozen=True)
 class RecoverRingDisk(Call[None]):
     """Go on from a disk's best copy that answers, although no majority does. It is for an operator who accepts a loss.
 

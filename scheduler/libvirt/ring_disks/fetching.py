@@ -14,6 +14,7 @@ Invariants:
 - The record lists a page only after it was flushed. It lists all pages before the layer stops being lazy.
 - Nothing is written to a layer that is no longer lazy, and nothing is merged into one that is.
 - A page is marked as lost only if the origin says that it is damaged. After any other failure, it is tried again.
+- A page that has data in the origin becomes zeros only after the record says that the origin is given up.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ class Fetcher:
         self._origin = lazy.origin
         self._origins = origins
         self._turn = turn
-        self._is_paused = is_paused
+        self._are_fetches_paused = is_paused
         self._page_bytes = volume.geometry.page_bytes
         self._page_count = -(-lazy.origin.size_bytes // self._page_bytes)
         state = volume.writer.record.fetch or FetchState()
@@ -125,6 +126,27 @@ class Fetcher:
         self._loads: dict[int, _Load] = {}
         self._unstarted: list[int] = []
         self._calls = trio.CapacityLimiter(_CALLS_MAX)
+        self._waits: list[trio.CancelScope] = []
+        """One for each task that waits for the origin."""
+        self._is_given_up = False
+        if lazy.is_given_up:
+            self.give_up()
+
+    def give_up(self) -> None:
+        """Take all pages that the layer lacks for zeros, and answer the reads that wait. The record says so already."""
+        self._is_given_up = True
+        self._problem = ""
+        arriving = Spans()  # these may still get their data, which no run of holes may overwrite
+        for page in self._loads:
+            arriving.add(page, page + 1)
+        for span in arriving.gaps_in(self._stored.gaps(0, self._page_count)):
+            self._holes.add(*span)
+        for wait in self._waits:
+            wait.cancel()
+
+    def _is_paused(self) -> bool:
+        """Tell whether only the pages that are read may be fetched. Zeros cost the store nothing."""
+        return self._are_fetches_paused() and not self._is_given_up
 
     @property
     def _is_over(self) -> bool:
@@ -204,7 +226,7 @@ class Fetcher:
         """Get a page from the origin, answer its reads, and store it if the ring has room."""
         load = self._loads[page]
         is_hole = not self._holes.gaps(page, page + 1)
-        load.data = b"" if is_hole else await self._insist(partial(self._origins.page, self._origin, page))
+        load.data = b"" if is_hole else await self._ask_origin(partial(self._origins.page, self._origin, page), b"")
         load.has_arrived = True
         self._fetched_bytes += len(load.data or b"")
         self._answer(load)
@@ -233,6 +255,17 @@ class Fetcher:
                     load.reads.remove(read)
                     read.got(None)
                     self._stream.changed.notify()
+
+    async def _ask_origin(self, ask: Callable[[], Awaitable[T]], if_given_up: T) -> T:
+        """Return the origin's answer, or `if_given_up` as soon as the origin is given up."""
+        if not self._is_given_up:
+            with trio.CancelScope() as wait:
+                self._waits.append(wait)
+                try:
+                    return await self._insist(ask)
+                finally:
+                    self._waits.remove(wait)
+        return if_given_up
 
     async def _insist(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Ask the origin until it answers."""
@@ -290,10 +323,11 @@ class Fetcher:
         """Learn which of the missing pages are zeros in the origin."""
         for first in range(0, self._page_count, _LISTED_PAGES):
             end = min(first + _LISTED_PAGES, self._page_count)
-            if not self._stored.gaps(first, end):
+            if self._is_given_up or not self._stored.gaps(first, end):
                 continue
             with_data = Spans()
-            for page in await self._insist(partial(self._origins.pages, self._origin, first, end)):
+            ask = partial(self._origins.pages, self._origin, first, end)
+            for page in await self._ask_origin(ask, list(range(first, end))):
                 with_data.add(page, page + 1)
             for span in with_data.gaps(first, end):
                 self._holes.add(*span)

@@ -180,6 +180,7 @@ FOR_AGENT: Final[Handlers] = {
     ring.ReplaceCopy: _on_disk,
     ring.ScrubRingDisk: _on_disk,
     ring.RewriteLostSectors: _on_disk,
+    ring.GiveUpOrigin: _on_disk,
     ring.EncryptRingDisk: _on_disk,
     ring.RecoverRingDisk: operations.recover,
 }

@@ -60,6 +60,8 @@ class LazyLayer:
 
     layer: int
     origin: Origin
+    is_given_up: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    """Whether an operator has accepted zeros for the pages that it lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +185,12 @@ class Layout:
         """Return the layout in which the disk is a new, empty layer above a lazy one with that origin."""
         lazy = LazyLayer(self.last_layer + 1, origin)
         return replace(self._with_layer(0), lazy=lazy).with_top(disk, lazy.layer)
+
+    def with_origin_given_up(self) -> Layout:
+        """Return the layout whose lazy layer, if any, gets zeros from now on. Earlier backups may have the real data."""
+        if self.lazy is None or self.lazy.is_given_up:
+            return self
+        return replace(self.with_written(None), lazy=replace(self.lazy, is_given_up=True))
 
     def with_spare(self) -> Layout:
         """Return the layout with a new, empty `spare` layer in place of any other."""

@@ -322,6 +322,11 @@ async def _rewrite_lost(step: Step, call: ring.RewriteLostSectors) -> None:
     await volume.rewrite_lost(call.disk_id, call.offset, call.length, call.data or bytes(call.length))
 
 
+async def _give_up_origin(step: Step, call: ring.GiveUpOrigin) -> None:
+    """Store that the lazy layer gets zeros for what it lacks. Its fetcher then completes it."""
+    await step.change(Layout.with_origin_given_up)
+
+
 async def _encrypt(step: Step, call: ring.EncryptRingDisk) -> None:
     """Give the set a key, and cover its layers with new ones that have it. The upkeep's merges then convert the data."""
     node = step.node
@@ -355,6 +360,7 @@ _STEPS: Final[Mapping[type[Call[None]], Callable[[Step, Any], Awaitable[None]]]]
     ring.ReplaceCopy: _replace_copy,
     ring.ScrubRingDisk: _scrub,
     ring.RewriteLostSectors: _rewrite_lost,
+    ring.GiveUpOrigin: _give_up_origin,
     ring.EncryptRingDisk: _encrypt,
 }
 

@@ -69,6 +69,8 @@ class Unfetched(Protocol):
 
     def next_data(self, start: int, end: int) -> Span | None: ...
 
+    def give_up(self) -> None: ...
+
 
 class Volume:
     """Reads and writes the layers of one set, while this host has its write lock.
@@ -521,6 +523,8 @@ class Volume:
         self.layout = layout
         if layout.lazy is None:
             self.unfetched = None
+        elif layout.lazy.is_given_up and self.unfetched is not None:
+            self.unfetched.give_up()
         self._assign_ciphers()
         self.is_released = releases
         self.written = Slices(self.geometry.slice_bytes)

@@ -58,6 +58,18 @@ class SectorRepair:
     """Hosts listed as many ranges as they can. Others may only show after a scrub, or once the snapshots are deleted."""
 
 
+@dataclass(frozen=True, slots=True)
+class FailedFetch:
+    """A disk that cannot read the backup from which it has started."""
+
+    disk_id: str
+    disk: str
+    origin: str
+    problem: str
+    left_bytes: int | None
+    """How much data it lacks, if that is known."""
+
+
 def newest_backup(backups: Iterable[BackupRecord], disk_id: str, now_s: float) -> BackupRecord | None:
     """Find the newest good backup that has this disk. That of a server has its volumes too. Pure."""
     return next((each for each in policy.good(backups, now_s) if _index_in(each, disk_id) is not None), None)

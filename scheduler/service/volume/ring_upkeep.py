@@ -19,7 +19,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import backup_store, complete_backup
 from scheduler.lifecycle.ring_upkeep import lost_sectors
 from scheduler.lifecycle.ring_upkeep.keeper import choose_store
-from scheduler.lifecycle.ring_upkeep.lost_sectors import Rewritten, SectorRepair
+from scheduler.lifecycle.ring_upkeep.lost_sectors import FailedFetch, Rewritten, SectorRepair
 from scheduler.lifecycle.ring_upkeep.recovery import DiskRecovery, plan_recovery
 from scheduler.lifecycle.ring_upkeep.replacements import Group, groups_of
 from scheduler.lifecycle.ring_upkeep.settings import ring_settings
@@ -29,6 +29,7 @@ from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.records.volume.backups import BackupRecord
 from scheduler.requests.ring_upkeep import (
+    GiveUpFetches,
     RecoverRingDisks,
     RepairRingDisks,
     ScrubRingDisks,
@@ -162,6 +163,24 @@ def _damaged_snapshots(inventory: PoolInventory, groups: list[Group]) -> tuple[s
     return tuple(
         sorted({pool.snapshot_name(disk, {}) for disk in snapshots if disk.replication and disk.replication.lost})
     )
+
+
+@handles(GiveUpFetches)
+async def give_up_fetches(request: GiveUpFetches, context: Context) -> tuple[FailedFetch, ...]:
+    context.require_operator("repair a disk")
+    verbs, _, groups = await _disks(context, request.name, request.project, is_server=request.is_server)
+    failed: list[FailedFetch] = []
+    for group in groups:
+        fetch = group.replication.fetch
+        if fetch is not None and fetch.problem:
+            failed.append(FailedFetch(group.disk_id, group.name, fetch.origin.title, fetch.problem, fetch.left_bytes))
+    if not failed:
+        raise WrongState(f"{request.name} has no disk that fails to read its backup, so there is nothing to give up")
+    if request.accepted and set(request.accepted) != {each.disk_id for each in failed}:
+        raise WrongState(f"the fetches of {request.name} have changed meanwhile; nothing was done, try again")
+    for disk_id in request.accepted:
+        await verbs.give_up_origin(disk_id)
+    return tuple(failed)
 
 
 @handles(RecoverRingDisks)

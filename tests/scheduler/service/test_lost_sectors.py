@@ -20,6 +20,7 @@ from ringstead.services.controller.control_api import control_operations
 from scheduler.backups.manifest import Manifest
 from scheduler.backups.repository import Repository
 from scheduler.backups.vhd import BLOCK_BYTES
+from scheduler.drivers.origins import FetchFacts, Origin
 from scheduler.drivers.replication import LostRange
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.ring_upkeep.lost_sectors import LISTED_MAX
@@ -27,7 +28,7 @@ from scheduler.pools.safety.disks import Safety
 from scheduler.pools.safety.lost import LOSSES_MAX
 from scheduler.records import store
 from scheduler.records.volume.backups import BackupDisk, BackupRecord, BackupState, SourceKind
-from scheduler.requests.ring_upkeep import RepairRingDisks
+from scheduler.requests.ring_upkeep import GiveUpFetches, RepairRingDisks
 from scheduler.requests.servers import SnapshotServer
 from scheduler.requests.storage import ShowRingHealth
 from scheduler.requests.volumes import AttachVolume, SnapshotVolume
@@ -245,3 +246,37 @@ async def test_the_command_goes_on_until_nothing_is_listed(memory_path: Path, mo
         assert await site.lines() == []
         await site.lose(site.disk("data"), *(LostRange(number * 1024, 512) for number in range(LISTED_MAX)))
         assert "More may be lost than hosts could list" in await run("--zero")
+
+
+async def test_only_a_failing_fetch_is_given_up_and_only_if_accepted(memory_path: Path, monkeypatch) -> None:
+    socket = memory_path / "controller.control"
+    monkeypatch.setattr(client.Controller, "_find", lambda _: socket)
+    given_up = []
+
+    async def give_up_origin(disk_id: str) -> None:
+        given_up.append(disk_id)
+
+    async def run(line: str = "") -> str:
+        line = f"repair data --project demo --give-up-fetch {line}"
+        answer = await trio.to_thread.run_sync(call, ring, line.split())
+        return f"{answer.out}{answer.error}"
+
+    async with ring_site() as site:
+        await site.driver.nursery.start(serve_control, socket, control_operations(site.cloud.service))
+        site.driver.give_up_origin = give_up_origin
+        disk_id = site.disk("data").disk_id
+        fetch = FetchFacts(Origin("other", "", 4096, "backup night"))
+        site.driver._change(disk_id, fetch=fetch)
+        assert "there is nothing to give up" in await run("--yes")
+
+        site.driver._change(disk_id, fetch=replace(fetch, problem="its manifest is missing"))
+        assert "without --from-backup and --zero" in await run("--zero --yes")
+        assert "nothing was changed; --yes accepts the loss" in await run()
+        with pytest.raises(ServiceError, match="have changed meanwhile"):
+            await site.cloud.ask(GiveUpFetches("data", "demo", accepted=(site.disk("web root").disk_id,)))
+        service = site.cloud.world.service(site.cloud.controller, may)
+        with pytest.raises(ServiceError, match=r"may not|only administrators"):
+            await service.ask(Caller("ann", "demo"), GiveUpFetches("data", "demo", accepted=(disk_id,)))
+        assert given_up == []
+        assert "data no longer waits for its backup" in await run("--yes")
+        assert given_up == [disk_id]

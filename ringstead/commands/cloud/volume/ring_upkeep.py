@@ -20,6 +20,7 @@ from ringstead.settings.sizes import size_text
 from ringstead_common.duration_text import compact_duration
 from scheduler.pools.safety.words import amount, counted, named, utc_minute
 from scheduler.requests.ring_upkeep import (
+    GiveUpFetches,
     RecoverRingDisks,
     RepairRingDisks,
     ScrubRingDisks,
@@ -154,12 +155,32 @@ def scrub(session: Session, name: str, is_server: bool, project: str) -> None:
     help="Take the sectors from this backup of the disk, or from its newest one.",
 )
 @click.option("--zero", is_flag=True, help="Fill the sectors with zeros.")
+@click.option(
+    "--give-up-fetch",
+    is_flag=True,
+    help="If the disk has started from a backup that is gone for good: take zeros for all that it has not fetched.",
+)
+@click.option("--yes", is_flag=True, help="With --give-up-fetch: accept the loss without being asked.")
 @owner_command
-def repair(session: Session, name: str, is_server: bool, backup: str | None, zero: bool, project: str) -> None:
+def repair(
+    session: Session,
+    name: str,
+    is_server: bool,
+    backup: str | None,
+    zero: bool,
+    give_up_fetch: bool,
+    yes: bool,
+    project: str,
+) -> None:
     """Write the sectors that no copy has intact.
 
     All other sectors stay as they are. A guest that was paused at a lost sector resumes.
     """
+    if give_up_fetch:
+        if zero or backup is not None:
+            raise UsageError("give --give-up-fetch without --from-backup and --zero")
+        _give_up_fetches(session, GiveUpFetches(name, project, is_server), yes=yes)
+        return
     if zero == (backup is not None):
         raise UsageError("give either --from-backup or --zero")
     if backup == "":
@@ -186,6 +207,27 @@ def repair(session: Session, name: str, is_server: bool, backup: str | None, zer
     rewritten = [asdict(each.rewritten) for each in answers]
     answer = {"rewritten": rewritten, "damaged_snapshots": snapshots, "may_have_more": may_have_more}
     session.say(answer, "\n".join(lines))
+
+
+def _give_up_fetches(session: Session, request: GiveUpFetches, *, yes: bool) -> None:
+    """Say what the disks would lose, and give up their backups if the operator accepts that."""
+    failed = session.send(request, typed=True)
+    for each in failed:
+        size = "an unknown part" if each.left_bytes is None else amount(each.left_bytes)
+        click.echo(f"{each.disk} lacks {size} of {each.origin}: {each.problem}", err=True)
+    click.echo(
+        "That data becomes zeros for good, also in snapshots. If the backup can come back, wait instead.", err=True
+    )
+    _require_acceptance(yes=yes)
+    done = session.send(replace(request, accepted=tuple(each.disk_id for each in failed)), typed=True)
+    text = f"{request.name} no longer waits for its backup; check its guest's file systems and data"
+    session.say({"disks": [asdict(each) for each in done]}, text)
+
+
+def _require_acceptance(*, yes: bool) -> None:
+    """Raise RingsteadError unless the operator accepts a loss, with --yes or when asked."""
+    if not yes and not (sys.stdin.isatty() and click.confirm("Accept the loss?", err=True)):
+        raise RingsteadError("nothing was changed; --yes accepts the loss")
 
 
 def _rewritten_line(done: Rewritten) -> str:
@@ -217,8 +259,7 @@ def recover(session: Session, name: str, is_server: bool, yes: bool, project: st
         "repaired, its file system may be damaged. The lost copies are never used again.",
         err=True,
     )
-    if not yes and not (sys.stdin.isatty() and click.confirm("Accept the loss?", err=True)):
-        raise RingsteadError("nothing was changed; --yes accepts the loss")
+    _require_acceptance(yes=yes)
     done = session.send(replace(request, accepted=plans), typed=True)
     text = f"{name} is recovered; restart its guest, and check its file systems"
     session.say({"disks": [asdict(plan) for plan in done]}, text)

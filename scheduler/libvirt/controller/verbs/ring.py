@@ -16,6 +16,7 @@ from scheduler.libvirt.calls.ring import (
     RING_SR,
     ConfigureRing,
     EncryptRingDisk,
+    GiveUpOrigin,
     ReadRingConfig,
     RecoverRingDisk,
     ReplaceCopy,
@@ -155,6 +156,9 @@ class Ring:
             end = min(length, start + REWRITE_BYTES_MAX)
             part = None if data is None else data[start:end]
             await self._call(self._host_of(disk_id), RewriteLostSectors(disk_id, offset + start, end - start, part))
+
+    async def give_up_origin(self, disk_id: str) -> None:
+        await self._call(self._host_of(disk_id), GiveUpOrigin(disk_id))
 
     async def recover(self, disk_id: str, stores: Sequence[str]) -> None:
         await self._call(self._hosts.host_of_sr(stores[0]), RecoverRingDisk(disk_id, tuple(stores)))

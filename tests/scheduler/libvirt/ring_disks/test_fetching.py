@@ -181,3 +181,43 @@ async def test_a_disk_that_is_lent_to_a_worker_goes_on_fetching(tmp_path) -> Non
             await a.until(lambda each: each.fetch is None)
         assert await read_all(a) == CONTENT
         assert [each.pid for each in await a.workers()] == [worker.pid]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_an_origin_that_is_given_up_leaves_zeros_and_keeps_the_rest(
+    tmp_path, monkeypatch, restarts: bool
+) -> None:
+    """A read that waits gets them too. Neither a paused fetch nor another writer holds that up."""
+    store = await stored_backup(2)
+    async with services(tmp_path, access=ACCESS) as hosts:
+        a, b, c = hosts
+        await pause(hosts, is_paused=True)
+        await create(a)
+        await a.call(ring.TrackRingDisk(await a.find()))
+        await a.snapshot("old")
+        async with a.open() as disk, running_worker(a.folder, ACCESS, store):
+            await disk.write(0, TEXT[::-1])
+            await disk.read(4 * MIB, 512)
+            await a.until(lambda each: each.fetch.fetched_bytes == 2 * MIB)
+        expected = TEXT[::-1].ljust(4 * MIB, b"\0") + BLOCKS[2] + bytes(3 * MIB)
+
+        async def read_zeros() -> None:
+            async with a.open() as disk:
+                assert await disk.read(8 * MIB, 512) == bytes(512)
+
+        if restarts:
+            with monkeypatch.context() as patched:
+                patched.setattr(fetching.Fetcher, "give_up", lambda _: None)
+                await c.call(ring.GiveUpOrigin("disk"))
+            await b.change(holder="b")
+        else:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(read_zeros)
+                await a.until(lambda each: each.fetch.problem)
+                await c.call(ring.GiveUpOrigin("disk"))
+        assert await read_all(c) == expected
+        await b.until(lambda each: each.fetch is None and not each.lost)
+        assert await read_all(c) == expected
+        await c.snapshot("new")
+        with pytest.raises(Refused, match="lost"):
+            await c.call(ring.RingChanges("old", "new"))
