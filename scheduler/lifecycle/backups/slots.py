@@ -34,7 +34,8 @@ class Limit(NamedTuple):
 
 
 OF_HOST: Final = Limit(4, 2)
-OF_CONTROLLER: Final = Limit(16, LONG_IN_CONTROLLER_MAX)
+OF_CONTROLLER: Final = Limit(32, LONG_IN_CONTROLLER_MAX)
+"""A short backup on XCP-ng spends most of its time waiting for the pool."""
 OF_CLUSTER: Final = Limit(48, 24)
 """With the prunes, this leaves a part of the executor's `backups_max` for what people ask for."""
 

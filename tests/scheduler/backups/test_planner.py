@@ -53,7 +53,7 @@ async def test_the_controller_limits_the_data_that_passes_it(
     autojump_clock: MockClock, is_libvirt: bool, has_format_5: bool
 ) -> None:
     """That is so on XCP-ng, and on libvirt hosts until the upgrade is finished."""
-    async with Fleet(30, 10, is_libvirt=is_libvirt, has_format_5=has_format_5).running() as fleet:
+    async with Fleet(40, 10, is_libvirt=is_libvirt, has_format_5=has_format_5).running() as fleet:
         await fleet.schedule()
         await trio.sleep(119)
     assert fleet.most_at_once(lambda run: run.start_s < 60) == slots.OF_CONTROLLER.long_count_max
