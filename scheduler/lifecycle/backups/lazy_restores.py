@@ -29,7 +29,7 @@ from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.drivers.origins import Origin
 from scheduler.drivers.replication import RING_SR
 from scheduler.formats.public_names import zone_label
-from scheduler.lifecycle.backups.operations import backup_store, repository_of
+from scheduler.lifecycle.backups.operations import backup_store, prune, repository_of
 from scheduler.lifecycle.backups.restores import read_backup
 from scheduler.pools.storage_choice import has_ring_in
 from scheduler.records import store
@@ -166,7 +166,7 @@ class PinKeeper:
             inventories[pool_id] = await tools.pools.poll(pool_id, fresh=True)
         for pin in needless(pins, inventories.values(), busy, recorded):
             await Repository(backups, pin.source_id).unpin(pin.backup_id, _HOLDER + pin.disk_id)
-            await tools.database.transact(partial(_make_due, pin.backup_id, tools.now_s()))
+            await tools.database.transact(partial(_free_if_deleted, tools, pin.backup_id))
 
 
 def _read_records(pins: Iterable[Pin], connection: Connection) -> tuple[set[str], set[str]]:
@@ -180,8 +180,10 @@ def _read_records(pins: Iterable[Pin], connection: Connection) -> tuple[set[str]
     return busy, recorded
 
 
-def _make_due(backup_id: str, now_s: float, connection: Connection) -> None:
+def _free_if_deleted(tools: Tools, backup_id: str, connection: Connection) -> None:
     """Have a backup's space freed soon, if its user has deleted it while it was pinned."""
     backup = store.find(connection, BackupRecord, backup_id, lock=True)
     if backup is not None and backup.state is BackupState.DELETED:
+        now_s = tools.now_s()
         store.change(connection, BackupRecord, backup_id, blocks_locked_until_s=now_s)
+        prune(TransactionContext(connection, now_s, tools.new_id), backup)  # the planner rereads records only seldom
