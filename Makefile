@@ -22,7 +22,7 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler tests -
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user sim quick check check-python check-shell check-javascript docs site lock clean bench bench-disks
+.PHONY: help setup extensions fuzz dev libvirt clients swift run test test-all as-user sim quick check check-python check-shell check-javascript docs site lock clean bench bench-disks bench-backups
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
@@ -50,6 +50,7 @@ help:
 	@echo "make docs            the pages on settings and commands, from the code"
 	@echo "make bench [ARGS=…]  the benchmarks"
 	@echo "make bench-disks [ARGS=…]  disks on the ring beside Ceph RBD; installs fio and Ceph; for root"
+	@echo "make bench-backups [ARGS=…]  backups of servers beside restic; for root"
 	@echo "make clients         the clients of the first steps, aws and swift, in the virtual environment"
 	@echo "make setup           the virtual environment, from the lock file (the others do it)"
 	@echo "make extensions      the C extensions, in place (the others do it)"
@@ -359,6 +360,9 @@ bench: $(DEV_STAMP)
 
 bench-disks: $(DEV_STAMP) programs ceph fio
 	$(BIN)/python -m bench.disks $(ARGS)
+
+bench-backups: $(DEV_STAMP) programs build/demo.qcow2 build/file-reader.img
+	$(BIN)/python -m bench.backups $(ARGS)
 
 # The first lock holds everything; the others take their versions from it.
 LOCK := $(BIN)/uv pip compile --quiet --universal --python-version=3.11 --generate-hashes --group=build --upgrade \

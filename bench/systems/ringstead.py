@@ -58,6 +58,11 @@ class Ringstead(System):
         """Variables that make its processes run the checkout's code."""
         return {"PYTHONPATH": str(self.checkout), "PYTHONSAFEPATH": "1"}
 
+    @property
+    def pid(self) -> int:
+        """The pid of its supervisor."""
+        return self._processes[0].pid
+
     def services(self) -> dict[int, str]:
         """Pid -> kind of each running service, such as "proxy" or "storage"."""
         found = {}

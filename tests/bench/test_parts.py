@@ -105,3 +105,14 @@ def test_disks_on_the_ring() -> None:
     assert len(re.findall(r"^.{30}( +[1-9][0-9,]* / [0-9,]+){2}$", done.stdout, re.MULTILINE)) == 8, done.stderr
     assert re.search(r"^catching up after .* MiB \(target: at most 200; met\)$", done.stdout, re.MULTILINE), done.stderr
     assert len(re.findall(r"^100 idle disks, host ", done.stdout, re.MULTILINE)) == 6, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@needs_hosts
+@full_size_only
+def test_backups() -> None:
+    """Every case has its figures. A small disk or a busy machine may miss a target."""
+    command = [sys.executable, "-m", "bench.backups", "--mib", "100", "--minutes", "1"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
+    assert len(re.findall(r"\(target: .*; (met|MISSED)\)$", done.stdout, re.MULTILINE)) == 14, done.stderr
