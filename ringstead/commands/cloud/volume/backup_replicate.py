@@ -99,9 +99,8 @@ def replicate(
             await stop_link(sites, source, target, as_json)
             return 0
         if sets or target is not None:
-            needs_key = changes.get("enabled", True) and (
-                await encryption.needs_recovery_key() or await encryption.may_begin_unasked()
-            )
+            keeps_default = not as_json and await encryption.may_begin_unasked()  # scripts must go on working
+            needs_key = changes.get("enabled", True) and (keeps_default or await encryption.needs_recovery_key())
             if needs_key and as_json:  # it is refused before anything has changed
                 await ensure_recovery_key(sites.store, key_file, as_json=True)
             await set_link(sites, source, target, changes, rate, create=create)
