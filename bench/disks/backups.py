@@ -24,9 +24,9 @@ from bench.measure import say
 from bench.systems.base import SystemFailed, program
 from ringstead_common.trio_waiting import polls
 from scheduler.drivers.capabilities import BACKUP_DISK
-from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks.geometry import Geometry
+from scheduler.libvirt.tracking import unpacked
 
 LATENCY_TARGET: Final = 1.25
 LOADS: Final = {

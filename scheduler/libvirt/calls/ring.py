@@ -14,10 +14,10 @@ from typing import Final
 
 from scheduler.drivers.origins import Origin
 from scheduler.drivers.replication import RING_SR as RING_SR
-from scheduler.libvirt.agent.storage.tracking import Mark
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
 from scheduler.libvirt.pausing import DiskAccess
+from scheduler.libvirt.tracking import Mark
 from scheduler.libvirt.wire import Call, pack
 
 FOLDER: Final = "ring"

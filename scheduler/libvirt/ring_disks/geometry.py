@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from scheduler.libvirt.agent.storage.tracking import SLICES_PER_BLOCK
+from scheduler.libvirt.tracking import SLICES_PER_BLOCK
 
 SECTOR_BYTES: Final = 512
 

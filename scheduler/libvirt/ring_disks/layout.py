@@ -18,10 +18,10 @@ from typing import Final
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import Gone, Refused, TryAgain
 from scheduler.drivers.origins import Origin
-from scheduler.libvirt.agent.storage.tracking import Tracking
 from scheduler.libvirt.master_keys import WrappedKey
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.omitted_fields import OMITTED_IF_DEFAULT
+from scheduler.libvirt.tracking import Tracking
 
 SNAPSHOTS_MAX: Final = 100
 """The snapshots of one disk, and the deleted ones that wait for their merge. A read looks into the map of each layer."""

@@ -16,7 +16,6 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable, WrongState
 from scheduler.drivers.replication import COPIES, FAILOVER_AFTER_S_MIN
-from scheduler.libvirt.agent.storage.tracking import Mark, Tracking, unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Forwarded, Opening
@@ -30,6 +29,7 @@ from scheduler.libvirt.ring_disks.record import Record
 from scheduler.libvirt.ring_disks.spans import data_runs
 from scheduler.libvirt.ring_disks.stream import ignore
 from scheduler.libvirt.ring_disks.volume import TOOL_S_MAX, Change, Volume
+from scheduler.libvirt.tracking import Mark, Tracking, unpacked
 from scheduler.libvirt.wire import Call, pack, unpack
 
 T = TypeVar("T")

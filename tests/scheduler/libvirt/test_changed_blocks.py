@@ -11,11 +11,11 @@ from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.replication import RING_SR
-from scheduler.libvirt.agent.storage.tracking import SLICES_PER_BLOCK, Mark, Tracking, packed, unpacked
 from scheduler.libvirt.calls.backups import ChangedBlocks
 from scheduler.libvirt.calls.ring import RingMark
 from scheduler.libvirt.controller.verbs.backups import Backups, regridded
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.tracking import SLICES_PER_BLOCK, Mark, Tracking, packed, unpacked
 from scheduler.libvirt.wire import pack
 
 SIZES = st.sampled_from([1, 2, 8])

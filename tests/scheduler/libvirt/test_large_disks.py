@@ -16,8 +16,8 @@ from scheduler.backups.vhd import BLOCK_BYTES, Blocks, VhdImage, exported
 from scheduler.drivers.hypervisor import DiskSpec, Migration
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.drivers.replication import RING_SR
-from scheduler.libvirt.agent.storage.tracking import Mark, Tracking, unpacked
 from scheduler.libvirt.controller.driver import LibvirtPool
+from scheduler.libvirt.tracking import Mark, Tracking, unpacked
 from scheduler.libvirt.wire import FRAME_BYTES_MAX, pack
 from scheduler.records.types import VolumeRecord
 from scheduler.requests import backups, servers, volumes

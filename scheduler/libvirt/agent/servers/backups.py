@@ -3,7 +3,7 @@
 Problem: a backup reads for hours. Meanwhile its server may be stopped, moved or deleted, and the agent may be killed.
 
 Idea: a backup reads snapshots, as on XCP-ng. They need no domain, and the planner removes any that are left over. A disk's
-dirty bitmap says what has changed, so no snapshot is kept between backups (`storage/tracking.py`).
+dirty bitmap says what has changed, so no snapshot is kept between backups (`scheduler/libvirt/tracking.py`).
 
 Rejected: libvirt's backup jobs. One ends with its domain, forbids migration while it runs, does nothing for a halted server,
 and needs a socket and scratch files that the confined QEMU may open.
@@ -23,10 +23,10 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.servers.snapshots import capture, earlier_snapshot, snapshot_record, undo_snapshot
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.ring import RingStorage
-from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
 from scheduler.libvirt.calls.ring import RingChanges, TrackRingDisk
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.tracking import unpacked
 
 UNDO_S_MAX: Final = 60.0
 

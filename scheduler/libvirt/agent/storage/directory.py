@@ -35,9 +35,9 @@ from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, DiskEntry, Layer, Pull, image_name, new_name
 from scheduler.libvirt.agent.storage.links import links
-from scheduler.libvirt.agent.storage.tracking import Tracking, Unread
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, SrReport
+from scheduler.libvirt.tracking import Tracking, Unread
 from scheduler.records.disk_ids import cached_image
 
 T = TypeVar("T")

@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from scheduler.libvirt.agent.files import Unreadable
-from scheduler.libvirt.agent.storage.tracking import Tracking
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.tracking import Tracking
 
 CHAIN_MAX: Final = 64
 """Layers under one disk. Each costs an open file and a cache in QEMU, and libvirt stops at 200."""

@@ -22,7 +22,6 @@ from scheduler.drivers.boot_settings import (
 from scheduler.drivers.capabilities import Consistency, ReadAt
 from scheduler.drivers.hypervisor import Gone, Refused, WrongState
 from scheduler.drivers.replication import RING_SR
-from scheduler.libvirt.agent.storage.tracking import SLICES_PER_BLOCK, unpacked
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
 from scheduler.libvirt.calls.ring import RingMark
 from scheduler.libvirt.calls.servers import ReplaceDisk, SetFirmware
@@ -31,6 +30,7 @@ from scheduler.libvirt.controller.verbs.hardware import HardwareChanges
 from scheduler.libvirt.controller.verbs.volumes import Volumes
 from scheduler.libvirt.machine_types import pinned
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.tracking import SLICES_PER_BLOCK, unpacked
 from scheduler.libvirt.wire import is_unknown_call
 from scheduler.records.types import Firmware
 

@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
-from scheduler.libvirt.agent.storage.tracking import Tracking
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.election import choose_start, rank
 from scheduler.libvirt.ring_disks.layout import Layout
 from scheduler.libvirt.ring_disks.record import Record, Status
 from scheduler.libvirt.ring_disks.verdict import Rank
+from scheduler.libvirt.tracking import Tracking
 
 ABC = Record(("a", "b", "c"), version=1)
 BEST, FLUSHED, OLDER = Rank.BEST, Rank.FLUSHED, Rank.OLDER

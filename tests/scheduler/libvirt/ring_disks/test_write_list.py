@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 from bench.disks.hosts import MIB, all_current
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.ring_disks.folder import CopyFiles
 from scheduler.libvirt.ring_disks.geometry import Geometry
 from scheduler.libvirt.ring_disks.layout import data_file
 from scheduler.libvirt.ring_disks.write_list import NAME, Slices, WriteList
+from scheduler.libvirt.tracking import unpacked
 from tests.scheduler.libvirt.ring_disks.services import services
 
 SLICE_BYTES = Geometry().slice_bytes

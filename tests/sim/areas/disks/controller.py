@@ -15,11 +15,11 @@ import trio
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import HypervisorError, WrongState
 from scheduler.drivers.replication import Replication
-from scheduler.libvirt.agent.storage.tracking import NO_BITMAP, unpacked
 from scheduler.libvirt.calls import ring
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.ring_disks.calls import Opening
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
+from scheduler.libvirt.tracking import NO_BITMAP, unpacked
 from scheduler.libvirt.wire import Call
 from scheduler.placement.copies import MAJORITY
 from tests.sim.areas.disks.guests import Client

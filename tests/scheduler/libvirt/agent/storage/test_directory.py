@@ -23,8 +23,8 @@ from scheduler.libvirt.agent.storage import directory, qemu
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import label
 from scheduler.libvirt.agent.storage.layers import Pull, new_name
-from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.model import Disk
+from scheduler.libvirt.tracking import unpacked
 from scheduler.libvirt.wire import Access
 from tests.support.hosts import needs_hosts
 
