@@ -45,7 +45,7 @@ class RepairRingDisks(InProject["SectorRepair"], action="storage.repair"):
     zero: bool = False
 
 
-class GiveUpFetches(InProject["tuple[FailedFetch, ...]"], action="storage.repair"):
+class GiveUpFetches(InProject["tuple[FailedFetch, ...]"], action="storage.give-up-fetch"):
     """Have a volume, or each of a server's disks, take zeros for what it cannot fetch from its backup.
 
     The answer has the disks whose fetch fails. Only those with an id in `accepted` change, so without any it is the plan.

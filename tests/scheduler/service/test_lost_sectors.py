@@ -43,7 +43,7 @@ SECTOR = LostRange(8192, 4096)
 class Objects(dict[str, bytes]):
     """As much of a `BackupStore` as writing and reading one backup needs."""
 
-    async def put(self, name, data):
+    async def put(self, name, data, **options):
         self[name] = data
 
     async def get(self, name, *, certain=True):
