@@ -385,7 +385,7 @@ def any_replica_vouches_for_a_block() -> Iterator[None]:
 
     with (
         patch.object(Repository, "write_disk", write),
-        patch.object(backup_store, "_certain", lambda info: info),
+        patch.object(backup_store, "require_certain", lambda info: info),
         patch.object(Backups, "_upgrade", Backups._lose_tracking),
     ):
         yield

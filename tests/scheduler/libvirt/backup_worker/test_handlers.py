@@ -35,11 +35,11 @@ class RestartingStore(MemoryStore):
 
     restart = None
 
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes, **options: float) -> None:
         restart, self.restart = self.restart, None
         if restart is not None:
             await restart()
-        await super().put(name, data)
+        await super().put(name, data, **options)
 
 
 @pytest.mark.slow
