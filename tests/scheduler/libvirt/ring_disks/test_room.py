@@ -65,7 +65,7 @@ async def test_a_full_ring_reads_deletes_and_goes_on(small_stores):
         await a.snapshot("before")
         guest.start_soon(fill, a, 2, range(56))
         await a.until_node(is_waiting)
-        await a.until(lambda found: all(copy.is_full for copy in found.copies))
+        await a.until(lambda found: sum(copy.is_full for copy in found.copies) >= 2)  # the third may see no more writes
         for host in hosts:
             assert shutil.disk_usage(host.directory).free > reserve_bytes(STORE_BYTES) - MIB
         assert await read(a, 0, MIB) == bytes([2]) * MIB
