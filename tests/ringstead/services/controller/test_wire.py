@@ -14,10 +14,13 @@ from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_
 import pytest
 
 from ringstead.services.controller import wire
+from scheduler.answers.json_values import JsonValue
+from scheduler.answers.stacks import StackDetails, StackOutput, StackSummary
 from scheduler.errors import ServiceError
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.requests.base import Request
 from scheduler.requests.servers import CreateServer
+from scheduler.requests.stacks import ShowStack
 
 CLASSES = wire.request_classes()
 CHECKED = {"Disk": {"storage": "local"}, "Device": {"kind": "host"}, "Host": {"vcpu_ratio": 2.0}}
@@ -52,7 +55,7 @@ def example(annotation: Any, *, full: bool, numbers: Iterator[int] | None = None
         return list(annotation)[-1]
     number = next(numbers)
     simple = {int: number, float: number + 0.5, bool: full, bytes: b"\xff\x00\n", type(None): None, None: None}
-    return f"word{number}" if annotation in (str, Any, object) else simple[annotation]
+    return f"word{number}" if annotation in (str, Any, object, JsonValue) else simple[annotation]
 
 
 def through_json(value: Any) -> Any:
@@ -69,6 +72,13 @@ def test_every_request_and_its_answer_arrive_unchanged(name: str) -> None:
         answer = example(wire.answer_type(CLASSES[name]), full=full)
         arrived = wire.decode_answer(request, through_json(wire.encode_answer(request, answer)))
         assert repr(arrived) == repr(answer)  # some answers are compared by identity
+
+
+def test_a_value_that_is_json_already_is_not_converted() -> None:
+    """A stack's largest outputs would hold the controller's loop for a fifth of a second."""
+    value = [{"a": 1}]
+    answer = StackDetails(example(StackSummary, full=False), outputs=(StackOutput("list", value=value),))
+    assert wire.encode_answer(ShowStack("web", "demo"), answer)["outputs"][0]["value"] is value
 
 
 def test_only_requests_with_a_function_or_a_stream_cannot_be_sent() -> None:
