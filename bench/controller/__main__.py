@@ -124,7 +124,7 @@ class Run:
 
     def idle(self) -> Row:
         """Memory is read now, after the requests."""
-        megabytes = usage_of([self._cloud.pid]).pss_bytes / 1e6
+        megabytes = usage_of([self._cloud.controller_pid]).pss_bytes / 1e6
         measured = f"{self.idle_share:.1%} of a core, {megabytes:.0f} MB"
         is_met = self.idle_share <= 0.2 and megabytes <= 600
         return Row("the controller without requests", measured, "20% of a core, 600 MB", is_met)
@@ -190,7 +190,7 @@ def start_run(stack: ExitStack, arguments: argparse.Namespace, host_count: int, 
     say("starting it")
     window_s = arguments.seconds / 2 if (host_count, server_count) == SMALL else arguments.seconds
     run = Run(stack.enter_context(cloud), servers, window_s)
-    say(f"measuring it without requests; the controller is process {cloud.pid}")
+    say(f"measuring it without requests; the controller is process {cloud.controller_pid}")
     run.measure_idle()
     say(f"without requests: {run.idle_share:.1%} of a core")
     return run

@@ -79,7 +79,7 @@ class Cloud(Ringstead):
         self.controller = Controller(self.data, None)
         until("the controller is active", lambda: self.is_filling or self._role("controller")["active"])
         until("the controller answers", lambda: self.controller.ask("controller.jobs"))
-        self.pid = next(pid for pid, kind in self.services().items() if kind == "controller")
+        self.controller_pid = next(pid for pid, kind in self.services().items() if kind == "controller")
         self._ask("hold", name="xensim", signal="SIGKILL")
         until("the hosts have reported the ring", lambda: self.controller.send(ShowRingHealth(), typed=True), 2.0)
 
@@ -140,12 +140,12 @@ class Cloud(Ringstead):
         """kill -9 of the active controller, for good. Requests go to the standby from now on."""
         self._ask("hold", name="controller", signal="SIGKILL")
         self.controller = Controller(self.data, self._directory.config_file(STANDBY))
-        self.pid, self.api_port = self._standby.pid, self._standby_port
+        self.controller_pid, self.api_port = self._standby.pid, self._standby_port
 
     def controller_cpu_s(self) -> float:
         """The active controller's CPU time so far. Raises SystemFailed if it has died."""
         try:
-            return activity_of(self.pid).cpu_s
+            return activity_of(self.controller_pid).cpu_s
         except OSError:
             raise SystemFailed("the controller has died; on a busy machine, try a longer --lease") from None
 
