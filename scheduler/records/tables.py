@@ -72,6 +72,8 @@ TASK_BACKUP = TASKS.c.data["backup"].as_string()
 """The id of the backup that a task reads or writes."""
 TASK_ROUTINE = TASKS.c.data["routine"].as_boolean()
 """True for the tasks of frequent schedules, and NULL for others."""
+TASK_IS_PLANNED = TASKS.c.data["is_planned"].as_boolean()
+"""True for the tasks that the backup planner has started, and NULL for others."""
 TASK_SERVERS = (TASKS.c.data["server"].as_string(), TASKS.c.data["from_server"].as_string())
 """Where the task of a volume has the id of its server."""
 TASK_SNAPSHOT = TASKS.c.data["snapshot"].as_string()

@@ -16,6 +16,7 @@ controllers keep dying in (`scheduler.leases.attempts`).
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -36,6 +37,7 @@ from scheduler.tasks.machine import Event, cancel, postpone
 from scheduler.tasks.task_guard import MayHaveRun, TaskGuard, write_end_marks
 from scheduler.tasks.task_kinds import all_kinds
 from scheduler.tasks.task_results import note, set_fault
+from scheduler.tasks.tasks import Lane
 from scheduler.tasks.tools import Job, LostLease, Outcome, Tools, outcome_of
 
 log = structlog.get_logger("scheduler.lifecycle")
@@ -55,7 +57,7 @@ class ExecutorSettings:
     lease_s        how long a lease lasts without renewal, and so how long a dead controller's tasks wait
     poll_s         how often the table is polled when nothing wakes the executor
     tasks_max      how many tasks are worked on at a time
-    backups_max    how many tasks on backups come on top of those. They take long, and nobody should wait for them
+    backups_max    how many tasks come on top of those in each `Lane` of backups. They take long
     """
 
     lease_s: float = 20.0
@@ -97,9 +99,7 @@ class Executor:
         self._settings = settings or ExecutorSettings()
         self._wake = trio.Event()
         self._steps: WeakValueDictionary[int, trio.Event] = WeakValueDictionary()
-        self._working = 0
-        self._backup_count = 0
-        """The tasks on backups among those."""
+        self._working: Counter[Lane] = Counter()
         self._backup_ended = trio.Event()
         self._waiting_count = 0
         """Suspects that wait for their turn, without those on backups. They must not keep other tasks from starting."""
@@ -108,7 +108,7 @@ class Executor:
         self._defects = 0
 
     def statistics(self) -> ExecutorStatistics:
-        return ExecutorStatistics(self._working, self._performed, self._lost, self._defects)
+        return ExecutorStatistics(self._working.total(), self._performed, self._lost, self._defects)
 
     def wake(self) -> None:
         """Poll for tasks at once."""
@@ -144,27 +144,30 @@ class Executor:
 
     async def _take(self) -> _Taken | None:
         """Take up a task for which there is room, and count it. The caller must `_work` on it."""
-        has_room = self._working - self._backup_count - self._waiting_count < self._settings.tasks_max
-        has_room_for_backups = self._backup_count < self._settings.backups_max
-        if not has_room and not has_room_for_backups:
+        lanes = frozenset(filter(self._has_room, Lane))
+        if not lanes:
             return None
-        of_backups = None if has_room and has_room_for_backups else has_room_for_backups
 
         def take(connection: Connection) -> _Taken | None:
             now_s, lease_now_s = self._tools.now_s(), self._tools.lease_now_s(connection)
             lease_s = self._settings.lease_s
-            task = tasks.take(connection, self._owner, now_s, lease_s, lease_now_s=lease_now_s, of_backups=of_backups)
+            task = tasks.take(connection, self._owner, now_s, lease_s, lease_now_s=lease_now_s, lanes=lanes)
             return None if task is None else _Taken(task, attempts.begin(connection, TASK.of(task)))
 
         taken = await self._tools.database.transact(take)
         if taken is not None:
-            self._working += 1
-            self._backup_count += _is_of_backups(taken.task)
+            self._working[tasks.lane_of(taken.task)] += 1
         return taken
+
+    def _has_room(self, lane: Lane) -> bool:
+        if lane is Lane.OTHER:
+            return self._working[lane] - self._waiting_count < self._settings.tasks_max
+        return self._working[lane] < self._settings.backups_max
 
     async def _work(self, taken: _Taken) -> None:
         """Perform stages until the task is closed, must wait, or is taken over."""
         task = taken.task
+        lane = tasks.lane_of(task)
         try:
             current: _Taken | None = taken
             while current is not None:
@@ -175,10 +178,9 @@ class Executor:
         except DBAPIError as error:
             log.warning("the database cannot be used now", task=task.id, reason=str(error.orig))
         finally:
-            self._working -= 1
+            self._working[lane] -= 1
             self._wake.set()
-            if _is_of_backups(task):
-                self._backup_count -= 1
+            if lane is not Lane.OTHER:
                 self._backup_ended.set()
                 self._backup_ended = trio.Event()
 
@@ -300,7 +302,7 @@ class Executor:
             return outcome
 
     async def _await_turn(self, run: Run, task: TaskRecord) -> None:
-        is_counted = run.attempt.is_suspect and not _is_of_backups(task)
+        is_counted = run.attempt.is_suspect and tasks.lane_of(task) is Lane.OTHER
         self._waiting_count += is_counted
         try:
             await self._tools.suspects.admit(run, self._tools.database)
@@ -331,10 +333,6 @@ class Executor:
         return lambda connection: task_fence.renew(
             connection, task, self._tools.lease_now_s(connection), self._settings.lease_s, progress.done
         )
-
-
-def _is_of_backups(task: TaskRecord) -> bool:
-    return task.subject.startswith(tasks.BACKUP_QUEUES)
 
 
 class _Progress:

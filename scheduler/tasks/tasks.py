@@ -12,17 +12,28 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Collection, Mapping
+from enum import Enum, auto
+from functools import cache
 from typing import Any, Final
 
-from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
+from sqlalchemy import Connection, Executable, and_, bindparam, exists, or_, select, text, update
 
 from scheduler.leases import handover
 from scheduler.leases.lease import TASK
 from scheduler.records import store
-from scheduler.records.tables import BACKUPS, SNAPSHOTS, TASK_BACKUP, TASK_CLONE_OF, TASK_SNAPSHOT, TASKS
+from scheduler.records.tables import (
+    BACKUPS,
+    SNAPSHOTS,
+    TASK_BACKUP,
+    TASK_CLONE_OF,
+    TASK_IS_PLANNED,
+    TASK_SNAPSHOT,
+    TASKS,
+)
 from scheduler.records.types import TaskData, TaskRecord, TaskState
 from scheduler.sql import statements
 from scheduler.tasks.holds import NEVER_S
+from scheduler.tasks.task_data.backups import Planned
 from scheduler.tasks.task_data.common import Uses
 from scheduler.tasks.task_data.servers import FAILOVER, RestartData
 from scheduler.tasks.task_kinds import all_kinds
@@ -33,6 +44,24 @@ PAUSE_S_MAX: Final = 86400.0
 BACKUP_QUEUES: Final = "backups-"
 """How the subjects of the tasks that make, check and delete backups begin."""
 IS_OF_BACKUPS: Final = TASKS.c.subject.startswith(BACKUP_QUEUES)
+
+
+class Lane(Enum):
+    """The executor has a limit for each lane, so the tasks of one never keep those of another waiting."""
+
+    PLANNED_BACKUPS = auto()
+    """The tasks that the backup planner has started."""
+    ASKED_BACKUPS = auto()
+    """All other tasks in the queues of backups. A project can have any number."""
+    OTHER = auto()
+
+
+ALL_LANES: Final = frozenset(Lane)
+_IS_IN_LANE: Final = {
+    Lane.PLANNED_BACKUPS: IS_OF_BACKUPS & TASK_IS_PLANNED.is_not(None),
+    Lane.ASKED_BACKUPS: IS_OF_BACKUPS & TASK_IS_PLANNED.is_(None),
+    Lane.OTHER: ~IS_OF_BACKUPS,
+}
 
 # Every stage of every task runs these, so they are built once.
 _EARLIER: Final = TASKS.alias("earlier")
@@ -51,7 +80,6 @@ _DUE: Final = (
     .order_by(TASKS.c.id)
     .limit(8)
 )
-_DUE_BY_KIND: Final = {None: _DUE, True: _DUE.where(IS_OF_BACKUPS), False: _DUE.where(~IS_OF_BACKUPS)}
 _OPEN_CLONES: Final = select(TASKS.c.id).where(
     TASKS.c.state == TaskState.OPEN.value,
     ~TASKS.c.cancelled,
@@ -130,6 +158,20 @@ def database_clock(connection: Connection) -> float:
     return time.time()
 
 
+def lane_of(task: TaskRecord) -> Lane:
+    """Return the task's lane, which never changes."""
+    if not task.subject.startswith(BACKUP_QUEUES):
+        return Lane.OTHER
+    return Lane.PLANNED_BACKUPS if Planned.of(task.data).is_planned else Lane.ASKED_BACKUPS
+
+
+@cache
+def _due_in(lanes: frozenset[Lane]) -> Executable:
+    if lanes == ALL_LANES:
+        return _DUE
+    return _DUE.where(or_(*(_IS_IN_LANE[lane] for lane in Lane if lane in lanes)))
+
+
 def take(
     connection: Connection,
     owner: str,
@@ -137,16 +179,16 @@ def take(
     lease_s: float,
     *,
     lease_now_s: float | None = None,
-    of_backups: bool | None = None,
+    lanes: frozenset[Lane] = ALL_LANES,
 ) -> TaskRecord | None:
     """Take up the oldest task that can be worked on now; None if there is none.
 
     lease_now_s   the time by the leases' clock, where that is another one
-    of_backups    True takes only a task in the queues of backups, and False only another
+    lanes         those that have room; at least one
     """
     lease_now_s = now_s if lease_now_s is None else lease_now_s
     times = {"now_s": now_s, "too_late_s": now_s + PAUSE_S_MAX, "lease_now_s": lease_now_s}
-    for (number,) in statements.stored_rows(connection, _DUE_BY_KIND[of_backups], times):
+    for (number,) in statements.stored_rows(connection, _due_in(lanes), times):
         if TASK.take(connection, number, owner, lease_now_s, lease_s):
             task = store.get(connection, TaskRecord, number)
             if task.state is TaskState.OPEN and task.not_before_s <= NEVER_S / 2:

@@ -140,6 +140,7 @@ def create_backup(
     backup = backup if name else with_free_name(transaction.connection, backup)
     task_kind = "backup"
     data = NewBackupData(backup=backup.id, lock_s=lock_s, full=full, freeze=freeze, routine=routine, is_short=is_short)
+    data = replace(data, is_planned=bool(schedule_id))
     if snapshot is not None:
         assert isinstance(source, VolumeRecord)
         assert snapshot.volume_id == source.id
@@ -174,7 +175,7 @@ def complete_backup(connection: Connection, name: str, project: str) -> BackupRe
 
 
 def verify_backup(
-    transaction: TransactionContext, name: str, project: str, *, restore: bool
+    transaction: TransactionContext, name: str, project: str, *, restore: bool, is_planned: bool = False
 ) -> tuple[BackupRecord, TaskRecord]:
     """Read all its blocks; with `restore`, write them to a pool and compare what that holds then."""
     backup = complete_backup(transaction.connection, name, project)
@@ -182,7 +183,7 @@ def verify_backup(
     running = store.all_of(transaction.connection, TaskRecord, state=TaskState.OPEN, project=backup.project)
     if restore and sum(task.kind == kind for task in running) >= TESTS_MAX:
         raise Busy(f"project {backup.project} runs {TESTS_MAX} test restores already; wait for one to end")
-    data = VerifyData(backup=backup.id, scratch=transaction.new_id())
+    data = VerifyData(backup=backup.id, scratch=transaction.new_id(), is_planned=is_planned)
     return backup, transaction.submit(kind, check_queue_of(backup.source_id), backup.project, **data)
 
 
@@ -204,9 +205,11 @@ def mark_for_deletion(connection: Connection, backup: BackupRecord) -> bool:
     return store.change(connection, BackupRecord, backup.id, state=BackupState.DELETING)
 
 
-def prune(transaction: TransactionContext, backup: BackupRecord, *, routine: bool = False) -> TaskRecord:
+def prune(
+    transaction: TransactionContext, backup: BackupRecord, *, is_planned: bool = False, routine: bool = False
+) -> TaskRecord:
     """Have all backups of this one's source removed that are marked for deletion."""
-    data = PruneData(source=backup.source_id, routine=routine)
+    data = PruneData(source=backup.source_id, is_planned=is_planned, routine=routine)
     return transaction.submit("backup-prune", queue_of(backup.source_id), backup.project, **data)
 
 

@@ -275,7 +275,10 @@ class _Round:
             backup = policy.to_test(schedule, own, self._now_s)
             if backup is None:
                 return None
-            return operations.verify_backup(self._transaction, backup.id, backup.project, restore=True)[1]
+            _, task = operations.verify_backup(
+                self._transaction, backup.id, backup.project, restore=True, is_planned=True
+            )
+            return task
         if not policy.is_due(schedule, own, self._now_s):
             return None
         return operations.create_backup(
@@ -293,7 +296,7 @@ class _Round:
             return None
         _forget_routine_tasks(self._connection, source_id, self._now_s - ROUTINE_KEPT_S)
         is_routine = any(map(policy.is_frequent, self._agenda.covering.get(source_id, ())))
-        return operations.prune(self._transaction, backups[0], routine=is_routine)
+        return operations.prune(self._transaction, backups[0], is_planned=True, routine=is_routine)
 
 
 def _find_source(connection: Connection, source_id: str) -> Source | None:

@@ -10,7 +10,8 @@ run for a minute.
 Rejected: one queue in the order of deadlines. A running transfer can't be put aside, so the long ones would still collect
 all slots.
 
-Invariant: only schedules wait for a slot. A backup that somebody asks for starts at once.
+Invariant: only schedules wait for a slot. What people ask for runs in another lane of the executor
+(`scheduler.tasks.tasks.Lane`), so a task that has a slot starts at once.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ OF_HOST: Final = Limit(4, 2)
 OF_CONTROLLER: Final = Limit(32, LONG_IN_CONTROLLER_MAX)
 """A short backup on XCP-ng spends most of its time waiting for the pool."""
 OF_CLUSTER: Final = Limit(48, 24)
-"""With the prunes, this leaves a part of the executor's `backups_max` for what people ask for."""
+"""With the prunes, this stays below the executor's `backups_max` for the planner's tasks."""
 
 
 class Transfer(NamedTuple):

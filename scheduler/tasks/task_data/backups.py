@@ -20,6 +20,8 @@ class BackupData(TaskData):
 class Planned(TaskData):
     """What the planner notes in the tasks that it starts."""
 
+    is_planned: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """Nobody has asked for it, and it has got a slot. See `scheduler.tasks.tasks.Lane`."""
     routine: bool = field(default=False, metadata=OMIT_DEFAULT)
     """It is one of the many tasks of a frequent schedule, and is soon forgotten."""
     is_short: bool = field(default=False, metadata=OMIT_DEFAULT)
@@ -51,7 +53,7 @@ class NewBackupData(BackupData, BackupProgress, Planned):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class VerifyData(BackupData, ScratchData):
+class VerifyData(BackupData, ScratchData, Planned):
     """The data of the tasks `backup-verify` and `backup-test`."""
 
     damaged_disk: str = field(default="", metadata=OMIT_DEFAULT)

@@ -249,6 +249,18 @@ async def test_manual_backups_do_not_stop_the_schedules(autojump_clock: MockCloc
     assert fleet.minutes("s0") == [0, 1, 2]
 
 
+async def test_schedules_go_on_while_manual_backups_fill_the_executor(autojump_clock: MockClock) -> None:
+    """A test restore and a prune start too. The one would keep its slot, and the other its source's queue."""
+    async with Fleet(71, 10, backup_s=lambda server, is_first: 2.0 if server == "s0" else 86400.0).running() as fleet:
+        for number in range(1, 71):
+            await fleet.ask(backups.CreateBackup("", "demo", f"s{number}"))
+        await fleet.schedule(servers=("s0",), every_s=900, keep_last=1, test_every_s=900)
+        await trio.sleep(2 * 900 + 60)
+    assert fleet.minutes("s0") == [0, 15, 30]
+    assert {run.kind for run in fleet.runs if run.server == "s0"} == {"backup", "test", "prune"}
+    assert len([run for run in fleet.runs if run.server != "s0"]) == 64
+
+
 async def test_retention_keeps_the_backup_that_was_made_last(autojump_clock: MockClock) -> None:
     """The clock has gone back, so another has the latest date."""
     async with Fleet(1, 1).running() as fleet:
