@@ -197,14 +197,28 @@ def blocks_locked_until_s(created_s: float, lock_s: int) -> float:
     return float(math.ceil((created_s + lock_s) / step_s) * step_s)
 
 
-def problem(schedules: Sequence[ScheduleRecord], backups: Sequence[BackupRecord], now_s: float) -> str:
-    """What an operator has to look at, given all schedules and backups of a source; empty if nothing."""
+def is_late(schedule: ScheduleRecord, since_s: float, now_s: float) -> bool:
+    """Whether a schedule that has made no backup of a source since then is more than one interval behind."""
+    return now_s - since_s > 2 * schedule.every_s
+
+
+def problem(
+    schedules: Sequence[ScheduleRecord],
+    backups: Sequence[BackupRecord],
+    now_s: float,
+    covered_s: Mapping[str, float] | None = None,
+) -> str:
+    """Return what an operator has to look at, given all schedules and backups of a source; empty if nothing.
+
+    `covered_s` says by their ids since when the schedules cover the source. Without it, no first backup is late.
+    """
     ended = [each for each in backups if each.state in (BackupState.AVAILABLE, BackupState.DAMAGED, BackupState.FAILED)]
     future = [each for each in good(ended) if is_future(each.created_s, now_s)]
     ended = [each for each in ended if not is_future(each.created_s, now_s)]
     wrong_date = f"backup {future[0].name} is dated in the future; check the clocks, or delete it" if future else ""
+    missing_first = _missing_first(schedules, ended, now_s, covered_s or {})
     if not ended:
-        return wrong_date
+        return wrong_date or missing_first
     last, tested = max(ended, key=lambda each: each.created_s), max(ended, key=lambda each: each.tested_s)
     if last.state is not BackupState.AVAILABLE:
         return f"backup {last.name}: {last.state.value}: {last.fault}"
@@ -216,6 +230,17 @@ def problem(schedules: Sequence[ScheduleRecord], backups: Sequence[BackupRecord]
         newest = max(own, key=lambda each: each.created_s, default=last)
         if newest.state is not BackupState.AVAILABLE:
             return f"backup {newest.name}: {newest.state.value}: {newest.fault}"
-        if now_s - newest.created_s > 2 * schedule.every_s:
+        if is_late(schedule, newest.created_s, now_s):
             return f"schedule {schedule.name} is more than one interval behind"
-    return wrong_date
+    return wrong_date or missing_first
+
+
+def _missing_first(
+    schedules: Sequence[ScheduleRecord], ended: Sequence[BackupRecord], now_s: float, covered_s: Mapping[str, float]
+) -> str:
+    """Return the words for a schedule whose first backup is late. For a source's only schedule, any backup will do."""
+    for schedule in schedules:
+        has_one = any(each.schedule_id == schedule.id or len(schedules) == 1 for each in ended)
+        if not has_one and is_late(schedule, covered_s.get(schedule.id, now_s), now_s):
+            return f"schedule {schedule.name} is more than one interval behind with its first backup"
+    return ""

@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 
 from scheduler.backups.policy import DAY_S
 from scheduler.errors import RequestError
-from scheduler.lifecycle.backups.operations import Source, check_lock
+from scheduler.lifecycle.backups.operations import Source, check_lock, has_disks
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.records.volume.backups import ScheduleRecord
@@ -53,21 +53,19 @@ def create_schedule(
 ) -> ScheduleRecord:
     """Check and record a new backup schedule. Raises RequestError, NoSuchRecord, NameTaken."""
     blank = ScheduleRecord(id_, check_name("backup schedule", name), check_name("project", project))
-    return add_record(transaction, _changed(transaction.connection, blank, wanted))
+    return add_record(transaction, _changed(transaction, blank, wanted))
 
 
 def set_schedule(transaction: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
     """Change a backup schedule, and return it. Raises RequestError, NoSuchRecord."""
-    schedule = _changed(
-        transaction.connection,
-        references.owned(transaction.connection, ScheduleRecord, name, project, lock=True),
-        wanted,
-    )
+    before = references.owned(transaction.connection, ScheduleRecord, name, project, lock=True)
+    schedule = _changed(transaction, before, wanted)
     store.change(transaction.connection, ScheduleRecord, schedule.id, **asdict(schedule))
     return schedule
 
 
-def _changed(connection: Connection, schedule: ScheduleRecord, wanted: ScheduleSettings) -> ScheduleRecord:
+def _changed(transaction: TransactionContext, schedule: ScheduleRecord, wanted: ScheduleSettings) -> ScheduleRecord:
+    connection = transaction.connection
     after = replace(schedule, **{name: value for name, value in asdict(wanted).items() if value is not None})
     check_schedule(after)
     if wanted.servers is not None:
@@ -76,7 +74,7 @@ def _changed(connection: Connection, schedule: ScheduleRecord, wanted: ScheduleS
     if wanted.volumes is not None:
         ids = {references.owned(connection, VolumeRecord, name, schedule.project).id for name in wanted.volumes}
         after = replace(after, volumes=tuple(sorted(ids)))
-    return after
+    return replace(after, changed_s=transaction.now_s)
 
 
 def check_schedule(schedule: ScheduleRecord) -> None:
@@ -105,6 +103,20 @@ def check_schedule(schedule: ScheduleRecord) -> None:
     if schedule.keep_last < 1 or not all(0 <= count <= KEEP_MAX for count in counts):
         raise RequestError(f"a schedule keeps at least the last backup, and 0..{KEEP_MAX} by each rule")
     check_lock(schedule.lock_s)
+
+
+def covered_since(source: Source, covering: Iterable[ScheduleRecord]) -> dict[str, float]:
+    """Return, by each schedule's id, a time by which it had begun to cover the source. Empty if that has no disks.
+
+    The true time is not stored, and may be earlier: any change of a schedule may have added the source, and any change of
+    a server its tag.
+    """
+    found = {}
+    for schedule in covering if has_disks(source) else ():
+        is_named = source.id in schedule.servers or source.id in schedule.volumes
+        tagged_s = 0.0 if is_named else source.updated_s
+        found[schedule.id] = max(schedule.changed_s, source.created_s, tagged_s)
+    return found
 
 
 def sources_of(connection: Connection, schedule: ScheduleRecord) -> list[Source]:

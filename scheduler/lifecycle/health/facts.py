@@ -17,6 +17,7 @@ from scheduler.backups import policy
 from scheduler.drivers.fabric import FabricStatus
 from scheduler.drivers.hypervisor import HostFacts
 from scheduler.lifecycle.backups import latest, usage
+from scheduler.lifecycle.backups.schedules import covered_since
 from scheduler.lifecycle.failover.history import Failover, failovers
 from scheduler.lifecycle.held_operations import held_count
 from scheduler.lifecycle.observed.recorded import Records, read_records
@@ -47,6 +48,9 @@ class BackupSummary(NamedTuple):
 
     good_s: float
     has_failed: bool
+
+
+_NO_BACKUPS: Final = BackupSummary(0.0, has_failed=False)
 
 
 @dataclass(frozen=True)
@@ -152,7 +156,8 @@ async def backup_problems(tools: Tools, facts: CloudFacts) -> list[tuple[ServerR
             found.append((source, ""))
             continue
         backups = await tools.database.read_cached(_backups_of, source.id, tuple(covering), facts.now_s // 60 * 60)
-        if text := _quota_problem(facts, source, covering) or policy.problem(covering, backups, facts.now_s):
+        problem = policy.problem(covering, backups, facts.now_s, _covered_since(facts, source, covering))
+        if text := _quota_problem(facts, source, covering) or problem:
             found.append((source, text))
     return found
 
@@ -165,15 +170,30 @@ def _suspects(facts: CloudFacts) -> Iterator[tuple[ServerRecord | VolumeRecord, 
     for source in facts.records.servers + facts.records.volumes:
         keys = (source.id, *source.tags) if isinstance(source, ServerRecord) else (source.id,)
         covering = list(dict.fromkeys(each for key in keys for each in by_key.get((source.project, key), ())))
-        summary = facts.other.backups.get(source.id, BackupSummary(0.0, has_failed=False))
-        is_late = summary.good_s and any(facts.now_s - summary.good_s > 2 * each.every_s for each in covering)
-        for schedule in covering if len(covering) > 1 else ():
-            own = facts.other.backups.get(f"{source.id}/{schedule.id}")
-            is_late = is_late or (
-                own is not None and (own.has_failed or facts.now_s - own.good_s > 2 * schedule.every_s)
-            )
-        if summary.has_failed or is_late or _quota_problem(facts, source, covering):
+        has_failed = facts.other.backups.get(source.id, _NO_BACKUPS).has_failed
+        if has_failed or _is_behind(facts, source, covering) or _quota_problem(facts, source, covering):
             yield source, covering
+
+
+def _is_behind(facts: CloudFacts, source: ServerRecord | VolumeRecord, covering: Sequence[ScheduleRecord]) -> bool:
+    """Whether one of the source's schedules is late, or has failed beside another one."""
+    for schedule in covering:
+        summary = own = facts.other.backups.get(source.id, _NO_BACKUPS)
+        if len(covering) > 1:
+            own = facts.other.backups.get(f"{source.id}/{schedule.id}", _NO_BACKUPS)
+        since_s = own.good_s or _covered_since(facts, source, covering).get(schedule.id, facts.now_s)
+        if own.has_failed or policy.is_late(schedule, since_s, facts.now_s):
+            return True
+        if summary.good_s and policy.is_late(schedule, summary.good_s, facts.now_s):
+            return True
+    return False
+
+
+def _covered_since(
+    facts: CloudFacts, source: ServerRecord | VolumeRecord, covering: Sequence[ScheduleRecord]
+) -> Mapping[str, float]:
+    """Return `covered_since`. The parts of database instances have backups of their own, whatever their tags."""
+    return {} if source.id in facts.other.parts else covered_since(source, covering)
 
 
 def _quota_problem(facts: CloudFacts, source: ServerRecord | VolumeRecord, covering: Sequence[ScheduleRecord]) -> str:

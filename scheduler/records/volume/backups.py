@@ -7,7 +7,7 @@ the records again from there.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
 
@@ -117,6 +117,7 @@ class ScheduleRecord:
     tags               every server of the project that has one of them
     at_s               seconds after midnight UTC from which intervals are counted
     test_every_s       how often each source's newest backup gets a test restore; 0: never
+    changed_s          when it was created or last changed; 0 if an earlier release did that
     """
 
     id: str
@@ -135,6 +136,7 @@ class ScheduleRecord:
     test_every_s: int = 7 * 86400
     paused: bool = False
     keep_hourly: int = 0
+    changed_s: float = field(default=0.0, compare=False)
 
 
 __getattr__ = renamed_in(__name__)

@@ -20,7 +20,7 @@ from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.health.facts import backup_problems, read_facts
 from scheduler.records import store
 from scheduler.records.schema import open_database
-from scheduler.records.types import TaskState
+from scheduler.records.types import ServerRecord, ServerState, TaskState
 from scheduler.records.volume.backups import BackupRecord, BackupState, ScheduleRecord
 from scheduler.requests import backups, projects, tasks, volumes
 from tests.scheduler.backups.fleet import BACKUP_BYTES, MIDNIGHT_S, Fleet
@@ -237,6 +237,37 @@ async def test_a_schedule_that_fails_is_not_hidden_by_another(autojump_clock: Mo
         await fleet.schedule()
         await trio.sleep(150)
         assert ["failed: no luck" in each for each in await problems(fleet)] == [True]
+
+
+async def test_a_first_backup_is_late_from_when_the_schedule_covers_its_source(autojump_clock: MockClock) -> None:
+    """The servers are old, and no first backup ends. `s1` gets its tag later, and `s2` has no disks."""
+    fleet = Fleet(3, 1, backup_s=lambda server, is_first: 3600.0)
+    with fleet.world.engine.begin() as connection:
+        store.change(connection, ServerRecord, "s1", tags=[])
+        store.change(connection, ServerRecord, "s2", state=ServerState.ERROR)
+    late = "schedule often is more than one interval behind with its first backup"
+    async with fleet.running():
+        await fleet.schedule()
+        await trio.sleep(110)
+        assert await problems(fleet) == []
+        with fleet.world.engine.begin() as connection:
+            store.change(connection, ServerRecord, "s1", tags=["all"], updated_s=fleet.tools.now_s())
+        await trio.sleep(20)
+        assert await problems(fleet) == [late]
+        await trio.sleep(110)
+        assert await problems(fleet) == [late, late]
+
+
+async def test_a_missing_first_backup_is_not_hidden_by_another_schedule(autojump_clock: MockClock) -> None:
+    """The daily schedule has a good backup, which is newer than two minutes."""
+    async with Fleet(1, 1, backup_s=lambda server, is_first: 2.0 if is_first else 3600.0).running() as fleet:
+        await fleet.schedule("daily", every_s=DAY_S)
+        await fleet.schedule()
+        await trio.sleep(130)
+        with fleet.world.engine.begin() as connection:
+            (daily,) = store.all_of(connection, BackupRecord, state=BackupState.AVAILABLE)
+            store.change(connection, BackupRecord, daily.id, created_s=fleet.tools.now_s())
+        assert await problems(fleet) == ["schedule often is more than one interval behind with its first backup"]
 
 
 async def test_manual_backups_do_not_stop_the_schedules(autojump_clock: MockClock) -> None:
