@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
@@ -234,11 +234,14 @@ class Repository:
         reusable: Collection[bytes],
         fetch: Callable[[bytes], Awaitable[bytes]],
         progress: Progress,
+        locked_until_s: Mapping[bytes, float] | None = None,
     ) -> None:
         """Store these blocks and read them back. `fetch` gives one that is not whole here, compressed and checked.
 
-        One that is here but not `reusable`, which a manifest must name, is written again from itself. Raises Damaged.
+        One that is here but not `reusable`, which a manifest must name, is written again from itself. One that is
+        written gets its lock from `locked_until_s`. Raises Damaged.
         """
+        ends_s = locked_until_s or {}
 
         async def take(digest: bytes) -> None:
             name = self.block_prefix + digest.hex()
@@ -249,7 +252,7 @@ class Repository:
                     return
             except Damaged:
                 packed = await fetch(digest)
-            await self.store.put(name, packed)
+            await self.store.put(name, packed, locked_until_s=ends_s.get(digest, 0.0))
             await self._read_block(digest)
 
         for number, batch in enumerate(batches(await _ordered(digests))):

@@ -9,6 +9,7 @@ Rejected: copying in the command, and `backup scan` afterwards. Nothing would ho
 
 Invariants:
 - A manifest that is here keeps its content. Only its missing or damaged objects are fetched.
+- An object that was lost comes back with the longest lock of the backups that share it.
 - The task itself decides whether a manifest may be unsigned. The bucket can have changed since the command's survey.
 - A source and all its backups belong to one project, because the backups share blocks.
 - A backup that this cluster had no record of gets no lock and no schedule. So a drill can be cleaned up, and retention
@@ -21,6 +22,7 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import repeat
 from typing import Final
 
 import trio
@@ -136,7 +138,8 @@ async def fetch_backup(job: Job) -> Outcome:
         else:
             digests = await trio.to_thread.run_sync(manifest.digests)
             reusable = digests if is_repair else await _reusable(job, backup, digests)
-            await repository.take_blocks(digests, reusable, replica.block, job.progress)
+            locked_until_s = await _block_locks(job, repository, digests)
+            await repository.take_blocks(digests, reusable, replica.block, job.progress, locked_until_s)
     await job.tools.database.transact(job.fenced)
     await repository.write_manifest(manifest, only_new=not is_repair)  # one that was found may be on a single replica
     if added_bytes is None or is_repair:
@@ -233,6 +236,22 @@ async def _reusable(job: Job, backup: BackupRecord, digests: set[bytes]) -> set[
     async with aclosing(_neighbours(job, backup, NEIGHBOURS_MAX)) as manifests:
         async for manifest in manifests:
             await trio.to_thread.run_sync(found.update, _shared(manifest, digests))
+    return found
+
+
+async def _block_locks(job: Job, repository: Repository, digests: set[bytes]) -> dict[bytes, float]:
+    """Return until when the backups here have locked those of these blocks that they share.
+
+    A block that was lost has lost its lock, and later backups believe that their base's blocks are locked.
+    """
+    records = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=repository.source_id))
+    locked = [each for each in records if each.blocks_locked_until_s > job.tools.now_s()]
+    found: dict[bytes, float] = {}
+    for other in sorted(locked, key=lambda each: each.blocks_locked_until_s):  # so that the longest lock wins
+        with suppress(Damaged, MissingKey):
+            manifest = await repository.read_manifest(other.id)
+            ends_s = zip(_shared(manifest, digests), repeat(other.blocks_locked_until_s))
+            await trio.to_thread.run_sync(found.update, ends_s)
     return found
 
 

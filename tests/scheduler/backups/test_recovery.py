@@ -143,9 +143,10 @@ async def test_a_record_without_data_gets_it_back_with_its_lock(site, vault):
     await site.do(backups.VerifyBackup("second", "demo"))
 
 
-async def test_a_repair_locks_an_object_that_a_locked_backup_shares(site, peer):  # noqa: F811
+@pytest.mark.parametrize("format_", [LISTS, ENCRYPTED])
+async def test_a_repair_locks_an_object_that_a_locked_backup_shares(site, peer, format_):  # noqa: F811
     """`second` has no lock. Later backups believe that `locked` has locked all that the two share."""
-    vault = await Vault(site, peer).fill(ENCRYPTED)
+    vault = await Vault(site, peer).fill(format_)
     lost = await site.objects.get(vault.own_block)
     with patch.object(type(site.objects), "lock", AsyncMock()):  # so that the object can be lost
         await site.backup("locked", volume="data", lock_s=3600)
