@@ -51,8 +51,6 @@ class TreeCopy:
         *,
         is_repair: bool,
     ) -> None:
-        self.added_bytes: int | None = 0
-        """What the store has grown by; None if it had some of the objects."""
         self._repository = repository
         self._replica = replica
         self._key = key
@@ -102,7 +100,6 @@ class TreeCopy:
         """Return an object's content, and keep its sealed bytes if they have to be written."""
         present = await self._repository.store.get(name)
         if present is not None:
-            self.added_bytes = None
             if (content := await _opened(self._key, name, present, bytes_max)) is not None:
                 if not self._is_repair:
                     self._unwritten[name] = present
@@ -122,8 +119,6 @@ class TreeCopy:
         await self._repository.store.put(name, sealed, locked_until_s=until_s)
         if await self._repository.store.get(name) != sealed:
             raise Damaged(f"object {name} does not match its checksum after it was stored")
-        if self.added_bytes is not None:
-            self.added_bytes += len(sealed)
 
     async def _claimed_until_s(self, ref: Ref) -> float:
         """Return until when a manifest here may count on an object's lock; 0 if none does."""

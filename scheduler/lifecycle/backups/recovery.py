@@ -34,11 +34,9 @@ from scheduler.backups.manifest import Manifest
 from scheduler.backups.parallel import for_each
 from scheduler.backups.replica import Replica, ReplicaBucket, Trust
 from scheduler.backups.repository import Repository
-from scheduler.backups.tree import data_prefix
 from scheduler.backups.tree_copy import TreeCopy
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle.backups import usage
 from scheduler.lifecycle.backups.operations import COMPLETE, queue_of, repository_of, with_free_name
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.records import store
@@ -132,9 +130,8 @@ async def fetch_backup(job: Job) -> Outcome:
         else:
             found = await replica.manifest(backup.id)
             manifest = _as_stored_here(found, backup, job.tools.now_s(), is_signed=replica.trust.is_signed(found))
-        added_bytes = None
         if manifest.has_trees:
-            added_bytes = await _take_trees(job, repository, replica, manifest, is_repair=is_repair)
+            await _take_trees(job, repository, replica, manifest, is_repair=is_repair)
         else:
             digests = await trio.to_thread.run_sync(manifest.digests)
             reusable = digests if is_repair else await _reusable(job, backup, digests)
@@ -142,12 +139,7 @@ async def fetch_backup(job: Job) -> Outcome:
             await repository.take_blocks(digests, reusable, replica.block, job.progress, locked_until_s)
     await job.tools.database.transact(job.fenced)
     await repository.write_manifest(manifest, only_new=not is_repair)  # one that was found may be on a single replica
-    if added_bytes is None or is_repair:
-        count = partial(usage.set_stored, stored_bytes=await _listed_bytes(repository))
-    else:
-        _, manifest_bytes = await repository.read_sized_manifest(backup.id)
-        count = partial(usage.add_stored, added_bytes=added_bytes + manifest_bytes)
-    return Outcome(changes=[lambda connection: count(connection, backup.source_id, backup.project)])
+    return Outcome()
 
 
 async def _trust(job: Job, repository: Repository, bucket: ReplicaBucket) -> Trust:
@@ -173,8 +165,8 @@ def _as_stored_here(found: Manifest, backup: BackupRecord, now_s: float, *, is_s
 
 async def _take_trees(
     job: Job, repository: Repository, replica: Replica, manifest: Manifest, *, is_repair: bool
-) -> int | None:
-    """Store a backup's objects of format 2, and lock them as its manifest says. Return `TreeCopy.added_bytes`."""
+) -> None:
+    """Store a backup's objects of format 2, and lock them as its manifest says."""
     if not (is_repair or job.tools.has_format_5()):
         raise Refused("this backup can be recovered once all nodes are upgraded; run `ringstead upgrade finish`")
     neighbours = [] if is_repair else [each async for each in _neighbours(job, manifest.record, TREE_NEIGHBOURS_MAX)]
@@ -183,7 +175,6 @@ async def _take_trees(
     await copy.run(manifest, neighbours, job.progress)
     if locks.locked_until_s(manifest.locks, 0) > job.tools.now_s():
         await repository.lock_trees(manifest, covered=0)
-    return copy.added_bytes
 
 
 async def _lock_claims(
@@ -212,12 +203,6 @@ async def _lock_claims(
     await for_each(add_claims, sorted(ids))
     now_s = job.tools.now_s()
     return [claim for claim in claims if claim.until_s > now_s]
-
-
-async def _listed_bytes(repository: Repository) -> int:
-    """Add up the sizes of all that a source has in the store."""
-    prefixes = (repository.block_prefix, data_prefix(repository.source_id), repository.manifest_prefix)
-    return sum([sum((await repository.store.sizes(prefix)).values()) for prefix in prefixes])
 
 
 async def _neighbours(job: Job, backup: BackupRecord, count_max: int) -> AsyncGenerator[Manifest]:

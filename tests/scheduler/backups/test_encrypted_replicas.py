@@ -23,6 +23,7 @@ from scheduler.backups.manifest import Manifest, encode
 from scheduler.backups.sealing import PLAIN, BackupKey
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.formats.zstd import zstd
+from scheduler.lifecycle.backups import counting
 from scheduler.lifecycle.servers.new_server import NewServer
 from scheduler.records.volume.backups import BackupRecord, BackupUsageRecord
 from scheduler.requests import backups, servers
@@ -140,6 +141,7 @@ async def test_the_bucket_and_the_recovery_key_are_enough(site, there, new_site)
     stored = {name: await new_site.objects.get(name) for name in await new_site.objects.names("")}
     changed = {name.partition("/")[0] for name, body in (await contents(there)).items() if stored.get(name) != body}
     assert changed == {"manifests", "keys"}
+    await counting.count_sources(new_site.tools)
     assert [each.stored_bytes for each in new_site.records(BackupUsageRecord)] == [sum(map(len, stored.values()))]
     assert await new_site.objects.current_key() == PLAIN
 
