@@ -47,10 +47,10 @@ async def serve(
         with worker.busy():
             await answer(worker, reporting, stream)
 
+    worker = Worker(name, access, store)
     reporting = {kind: partial(_handle, handler) for kind, handler in handlers.items()}
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
     async with trio.open_nursery() as nursery:
-        worker = Worker(name, access, store, nursery)
         await nursery.start(trio.serve_listeners, answer_connection, [listener])
         task_status.started(worker)
         await worker.until_idle(idle_s)

@@ -16,14 +16,13 @@ from scheduler.libvirt.wire import Access, Call
 
 
 class Worker:
-    """The state of one worker. `name` is its host's. Tasks in `nursery` end with it, and must raise nothing."""
+    """The state of one worker. `name` is its host's."""
 
-    def __init__(self, name: str, access: Access, store: BackupStore, nursery: trio.Nursery) -> None:
+    def __init__(self, name: str, access: Access, store: BackupStore) -> None:
         self.name = name
         self.access = access
         self.store = store
         self.origins = OriginReader(store)
-        self.nursery = nursery
         self._user_count = 0
         self._used_s = trio.current_time()
 

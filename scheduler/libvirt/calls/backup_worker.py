@@ -1,12 +1,11 @@
-"""Calls about a host's backup worker: the process that has the object store open. See `scheduler.libvirt.backup_worker`."""
+"""How to reach a host's backup worker: the process that has the object store open. See `scheduler.libvirt.backup_worker`."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from scheduler.libvirt.wire import UNIX, Call
+from scheduler.libvirt.wire import UNIX
 
 SOCKET: Final = "backup-worker.sock"
 """In the host's folder. The agent keeps it open, and a connection starts the worker."""
@@ -20,14 +19,3 @@ NO_WORKER: Final = "NO_WORKER"
 def worker_address(host_folder: Path) -> str:
     """Return the address at which the processes of a host call its worker."""
     return f"{UNIX}{host_folder.absolute() / SOCKET}"
-
-
-@dataclass(frozen=True)
-class StartBackupWorker(Call[str]):
-    """Have the agent start its worker unless that runs, and answer with the address once it takes calls.
-
-    Raises Refused with the code NO_WORKER, and TryAgain if the worker does not start.
-    """
-
-    changes = False
-    cancellable = True

@@ -38,17 +38,11 @@ from scheduler.libvirt.calls.backup_data import (
     StoreSnapshot,
     WriteBlocks,
 )
-from scheduler.libvirt.calls.backup_worker import StartBackupWorker
 from scheduler.libvirt.calls.ring import Export
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Call
 
 A = TypeVar("A")
-
-
-async def start_backup_worker(host: Host, call: StartBackupWorker, channel: Channel) -> str:
-    await host.backup_worker.require_running()
-    return host.backup_worker.address
 
 
 async def store_snapshot(host: Host, call: StoreSnapshot, channel: Channel) -> StoredTree:
@@ -99,7 +93,6 @@ async def _hand_over(server: trio.SocketStream, worker: trio.abc.Stream) -> None
 
 
 HANDLERS: Final[Handlers] = {
-    StartBackupWorker: start_backup_worker,
     StoreSnapshot: store_snapshot,
     RestoreDisk: restore_disk,
     CompareDisk: compare_disk,

@@ -153,7 +153,7 @@ async def test_a_worker_is_idle_only_while_nothing_uses_it(autojump_clock: trio.
             await trio.sleep(250)
 
     async with trio.open_nursery() as nursery:
-        worker = Worker("h", Access(b"key"), None, nursery)
+        worker = Worker("h", Access(b"key"), None)
         nursery.start_soon(use)
         await worker.until_idle(100)
         assert trio.current_time() == 350

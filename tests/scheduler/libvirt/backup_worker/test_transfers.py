@@ -18,8 +18,10 @@ from bench.systems.usage import tree_of
 from ringstead.services.controller.service import cluster_mark
 from ringstead.settings.cluster_key import cluster_keys, load_wire_key
 from ringstead.settings.hosts_file import read_hosts
+from scheduler.backups.stored_disks import DiskOrigin
+from scheduler.drivers.hypervisor import Refused
 from scheduler.drivers.notes import MemoryNotes
-from scheduler.libvirt.calls.backup_worker import StartBackupWorker
+from scheduler.libvirt.calls.backup_data import FindDamage
 from scheduler.libvirt.controller.driver import LibvirtPool
 from scheduler.libvirt.controller.hosts import Member
 from scheduler.libvirt.wire import Access, Agent
@@ -152,7 +154,9 @@ def test_workers_end_with_their_agents(operator: Operator) -> None:
 
 
 def start_workers(operator: Operator) -> None:
+    """Ask each host about a backup that does not exist, which only its worker can tell."""
     access = Access(load_wire_key(operator.cluster.data / "cluster.key"))
     for name, address in read_hosts(operator.cluster.folder.list_file).items():
-        trio.run(Agent(name, address, access).call, StartBackupWorker())
+        with pytest.raises(Refused, match="is missing"):
+            trio.run(Agent(name, address, access).call, FindDamage(DiskOrigin("none", "none", 0)))
     assert len(workers(operator)) == 3
