@@ -48,7 +48,7 @@ from scheduler.tasks.periodic import PeriodicJobs
 
 if TYPE_CHECKING:  # commands import this module, and must not load numpy
     from scheduler.backups.replica import OpenBucket
-    from scheduler.backups.repository import BackupStore
+    from scheduler.backups.store import BackupStore
     from scheduler.claims.booking import Booked
     from scheduler.placement.moves import Move, MovePlan
     from scheduler.tasks.machine_services import MachineServices

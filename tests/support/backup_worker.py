@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from scheduler.backups.repository import BackupStore
+from scheduler.backups.store import BackupStore
 from scheduler.libvirt.backup_worker.service import serve
 from scheduler.libvirt.calls.backup_worker import SOCKET, worker_address
 from scheduler.libvirt.wire import Access, Agent, first_error

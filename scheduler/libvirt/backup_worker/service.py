@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import trio
 
-from scheduler.backups.repository import BackupStore
+from scheduler.backups.store import BackupStore
 from scheduler.drivers.hypervisor import Refused
 from scheduler.errors import SchedulerError
 from scheduler.libvirt.agent.channel import Channel, Handler, answer

@@ -191,8 +191,8 @@ def _wishes_of(schedule: ScheduleRecord, source_id: str, backups: list[BackupRec
     own = [each for each in backups if each.schedule_id == schedule.id]
     made_s = max((each.created_s for each in own if each.state is not BackupState.DELETED), default=0.0)
     tested_s = max((each.tested_s for each in own), default=0.0)
-    backup_s = now_s if policy.is_due(schedule, own, now_s) else policy.backup_due_s(schedule, own, now_s)
-    is_short = policy.is_short(schedule, backups, max(now_s, backup_s))
+    backup_s = max(now_s, policy.backup_due_s(schedule, own, now_s))
+    is_short = policy.is_short(schedule, backups, backup_s)
     return [
         Wish(Work.BACKUP, made_s, source_id, backup_s, schedule.id, is_short),
         Wish(Work.TEST, tested_s, source_id, policy.restore_due_s(schedule, own, now_s), schedule.id),

@@ -17,7 +17,8 @@ from typing import Final, TypeAlias
 from sqlalchemy import Connection, bindparam, select
 
 from scheduler.backups import policy
-from scheduler.backups.repository import BackupStore, Repository
+from scheduler.backups.repository import Repository
+from scheduler.backups.store import BackupStore
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.backups import usage

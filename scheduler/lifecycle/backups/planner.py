@@ -208,14 +208,13 @@ class _Round:
                 self.has_started = True
 
     def _count(self, task: TaskRecord) -> None:
-        """Note what an open task occupies. One that waits behind another of its source occupies nothing."""
+        """Note what an open task occupies. One that waits behind another of its source takes no slot."""
+        self._test_counts[task.project] += task.kind == "backup-test"
         if task.subject in self._busy:
-            self._test_counts[task.project] += task.kind == "backup-test"
             return
         self._busy.add(task.subject)
         is_waiting = task.not_before_s > self._now_s
         self._prune_count += task.kind == "backup-prune" and not is_waiting
-        self._test_counts[task.project] += task.kind == "backup-test"
         if task.kind not in _TRANSFERS or not self._takes_slot(task):
             return
         if (source := self._source(source_of_queue(task.subject))) is not None:

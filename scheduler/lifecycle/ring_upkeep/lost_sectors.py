@@ -20,7 +20,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from scheduler.backups import policy
-from scheduler.backups.repository import BackupStore, Repository
+from scheduler.backups.repository import Repository
+from scheduler.backups.store import BackupStore
 from scheduler.drivers.hypervisor import DiskFacts, WrongState
 from scheduler.drivers.replication import LostRange, RingVerbs
 from scheduler.errors import RequestError
