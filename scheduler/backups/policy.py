@@ -31,7 +31,7 @@ SHORT_BYTES_MAX: Final = 1 << 30
 """A backup that reads more is a long transfer."""
 TEST_RETRY_S: Final = 6 * 3600
 INCREMENTS_MAX: Final = 29
-"""Then the whole disk is read again, so that a change which a pool failed to track does not stay out for ever."""
+"""In format 1 the whole disk is then read again, so that a change which a pool failed to track does not stay out."""
 SKEW_S_MAX: Final = 300
 """A date that is further ahead than this is in the future."""
 _FIRST_SUNDAY_S: Final = 3 * DAY_S

@@ -5,7 +5,8 @@
     blocks/SOURCE/SHA256         format 1: a Zstandard frame (docs/decisions/backups-are-lists-of-blocks.md)
     pins/SOURCE/BACKUP/HOLDER    empty
 
-Format 1 is written only until `ringstead upgrade finish`. `scheduler.backups.transfer` writes format 2.
+New backups have format 1 only until `ringstead upgrade finish`; a recovery writes it later too.
+`scheduler.backups.transfer` writes format 2.
 
 Invariants:
 - Every block that is read is checked against its digest.
@@ -147,7 +148,10 @@ class Repository:
     # -------------------------------------------------------------------------------------------------- locks and pins
 
     async def lock(self, manifest: Manifest, base: Manifest | None) -> None:
-        """Lock a backup as its manifest says, leaving out blocks that a `base` of format 1 has locked for long enough."""
+        """Lock a backup as its manifest says, leaving out blocks that a `base` of format 1 has locked for long enough.
+
+        Tasks lock format 2 in separate steps. Code for an earlier release calls this with any manifest that it has read.
+        """
         until_s = manifest.record.blocks_locked_until_s
         if manifest.has_trees:
             await self.lock_trees(manifest, covered=0)

@@ -33,7 +33,7 @@ class Unsupported(Refused):
 
 
 def is_temporary(disk_id: str) -> bool:
-    """Whether a disk, or a test restore's server, has no record: `scheduler.lifecycle.backups.planner` removes it."""
+    """Whether a disk, or a test restore's server, has no record: `scheduler.lifecycle.backups.leftovers` removes it."""
     return disk_id.startswith((BACKUP_DISK, SCRATCH_DISK))
 
 

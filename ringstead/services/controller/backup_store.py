@@ -1,4 +1,4 @@
-"""Backups as objects of the store (`scheduler.backups.repository.BackupStore`).
+"""Backups as objects of the store (`scheduler.backups.store.BackupStore`).
 
 They are in a container of the reserved account, which no client can reach. It keeps versions and has object lock, so the
 storage nodes themselves refuse to delete a locked backup, whatever the controller's database says.

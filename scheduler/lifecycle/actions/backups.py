@@ -217,7 +217,7 @@ async def seal_backup(job: Job) -> Outcome:
 
 
 async def tidy_backup(job: Job) -> Outcome:
-    """Free the snapshots' space. The planner removes the change logs of earlier backups."""
+    """Free the snapshots' space. `leftovers` removes the change logs of earlier backups."""
     backup = await read_backup(job)
     verbs = backup_verbs(job.tools.pools.hypervisor(job.task.data.pool))
     for index in range(len(backup.disks)):
@@ -226,7 +226,7 @@ async def tidy_backup(job: Job) -> Outcome:
 
 
 async def fail_backup(job: Job) -> Outcome:
-    """Record why. Its blocks stay for the next attempt until it is deleted; the planner removes its snapshots."""
+    """Record why. Its blocks stay for the next attempt until it is deleted; `leftovers` removes its snapshots."""
     backup = await read_backup(job)
 
     def forget_older_failures(connection: Connection) -> None:
@@ -328,7 +328,7 @@ async def _own_note(job: Job) -> str:
 
 
 async def fail_test(job: Job) -> Outcome:
-    """Record why, and remove the test's server. If its pool is down, the planner does that later."""
+    """Record why, and remove the test's server. If its pool is down, `leftovers` does that later."""
     data = job.data(BackupData)
     await boot_test.remove(job)
     values = {"tested_s": job.tools.now_s(), "test_fault": data.reason or "failed", "note": await _own_note(job)}

@@ -232,7 +232,7 @@ async def settle_volume_move(job: Job) -> Outcome:
 
 
 async def abort_volume_move(job: Job) -> Outcome:
-    """Release the target. The backup planner removes the scratch disk."""
+    """Release the target. `backups.leftovers` removes the scratch disk."""
     await job.tools.database.block(lambda: job.tools.claims.abort_move([job.task.subject], guard=job.fenced))
     return Outcome()
 

@@ -1,6 +1,6 @@
 """Actions that save a volume as an image.
 
-A temporary snapshot is exported, so the volume may be attached. It is a scratch disk: the backup planner removes it if the
+A temporary snapshot is exported, so the volume may be attached. It is a scratch disk: `backups.leftovers` removes it if the
 task does not. The image's record names its objects from the start, so deleting a failed image removes what was stored.
 """
 

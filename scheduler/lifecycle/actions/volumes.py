@@ -128,7 +128,7 @@ async def create_volume(job: Job) -> Outcome:
     )
     disk = await hypervisor.create_disk(spec, job.progress)
     if frozen:
-        with suppress(HypervisorError):  # the backup planner removes what is left
+        with suppress(HypervisorError):  # `backups.leftovers` removes what is left
             await hypervisor.delete_disk(frozen)
     await apply_limits(job.tools, job.task.data.pool, [volume.id])
 

@@ -5,7 +5,7 @@ Problem: not every guest shows from outside that it is up. Failing all silent gu
 Idea: a backup notes whether its server gave a sign of life. Only then must the restored server give one. For other guests
 the result says that nothing is known.
 
-Invariant: the server's id is temporary and its claim is taken first, so the planner removes whatever a crash leaves.
+Invariant: the server's id is temporary and its claim is taken first, so `leftovers` removes whatever a crash leaves.
 """
 
 from __future__ import annotations
@@ -181,7 +181,7 @@ def _server_id(job: Job) -> str:
 
 
 async def remove(job: Job, *, must: bool = False) -> None:
-    """Remove the task's server, disks and claim. A pool's error is raised with `must`; else the planner retries."""
+    """Remove the task's server, disks and claim. A pool's error is raised with `must`; else `leftovers` retries."""
     server_id, pools = _server_id(job), job.tools.pools
     await job.tools.database.transact(job.fenced)
     held, _ = await job.holds(server_id)

@@ -4,7 +4,7 @@ Problem: a clone needs all disks of a server from one instant, and everything th
 addresses and a rollback.
 
 Idea: it is an ordinary `build` whose disks are copies of snapshots. The build takes them right after its claim. They are
-scratch disks, so the backup planner removes them if the build fails or is cancelled.
+scratch disks, so `backups.leftovers` removes them if the build fails or is cancelled.
 
 Rejected: sharing layers with the source, which would tie both servers to one storage. A new kind of task or a new stage,
 which a controller of the previous release could not even list.

@@ -109,7 +109,7 @@ async def configure(job: Job, server: ServerRecord, volumes: Sequence[VolumeReco
 
 
 async def tidy(job: Job) -> None:
-    """Delete a clone's temporary snapshots. The backup planner removes what is left."""
+    """Delete a clone's temporary snapshots. `backups.leftovers` removes what is left."""
     if is_clone(job.task) and not job.data(CloneData).from_snapshot:
         with suppress(HypervisorError):
             for snapshot_id in sources(job.task).values():

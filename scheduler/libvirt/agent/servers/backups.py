@@ -2,8 +2,9 @@
 
 Problem: a backup reads for hours. Meanwhile its server may be stopped, moved or deleted, and the agent may be killed.
 
-Idea: a backup reads snapshots, as on XCP-ng. They need no domain, and the planner removes any that are left over. A disk's
-dirty bitmap says what has changed, so no snapshot is kept between backups (`scheduler/libvirt/tracking.py`).
+Idea: a backup reads snapshots, as on XCP-ng. They need no domain, and `scheduler.lifecycle.backups.leftovers` removes any
+that a task leaves. A disk's dirty bitmap says what has changed, so no snapshot is kept between backups
+(`scheduler/libvirt/tracking.py`).
 
 Rejected: libvirt's backup jobs. One ends with its domain, forbids migration while it runs, does nothing for a halted server,
 and needs a socket and scratch files that the confined QEMU may open.
