@@ -107,6 +107,8 @@ def decode_reply(text: bytes, content: bytes) -> Reply:
     """Check a reply's JSON and the content that came with it, and return them as a `Reply`. Pure. Raises BadReply."""
     try:
         fields = json.loads(text)
+        if _text_chars(fields) > protocol.TEXT_CHARS_MAX:
+            raise BadReply("its reply has too much text")
         reply = Reply(
             path=_name(fields, "path"),
             file_systems=tuple(map(_file_system, _list(fields, "file_systems"))),
@@ -126,6 +128,13 @@ def decode_reply(text: bytes, content: bytes) -> Reply:
     if reply.has_more and not (reply.entries or reply.pieces):
         raise BadReply("its reply is empty")
     return reply
+
+
+def _text_chars(fields: Any) -> int:
+    """Return the sum of all text in a reply. Raises ValueError."""
+    entries: list[Any] = [_field(piece, "entry", {}) for piece in _list(fields, "pieces")]
+    objects = [fields, *_list(fields, "file_systems"), *_list(fields, "entries"), *entries]
+    return sum(protocol.text_chars(each) for each in objects if isinstance(each, dict))
 
 
 def _field(fields: object, name: str, default: T) -> T:

@@ -4,6 +4,9 @@ Problem: a name is any bytes but `/` and NUL. It may hold a terminal's commands 
 
 Idea: outside the file reader, a name is always *escaped*: each byte of what is not printable is written as `\xNN`, and a
 backslash is doubled. Nothing is lost, so a user can copy a name from a listing into a command.
+
+Rejected: a call for each character, as in `replace_unprintable`. A guest chooses the names, and they are converted on the
+event loops of the agent and the controller.
 """
 
 from __future__ import annotations
@@ -11,9 +14,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ringstead_common.control_characters import replace_unprintable
-
-_ESCAPE: Final = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})")
+_BACKSLASH: Final = re.compile(rb"\\(?!x[0-9a-fA-F]{2})\\?")
+"""One that stands for itself, doubled or not."""
 
 
 def escape(name: bytes) -> str:
@@ -23,22 +25,21 @@ def escape(name: bytes) -> str:
 
 def printable(text: str) -> str:
     """Escape only the unprintable characters of text that a user has typed. Its backslashes are escapes already."""
+    if text.isprintable():
+        return text
+    return text.translate({ord(each): _as_bytes(each) for each in set(text) if not each.isprintable()})
 
-    def as_bytes(character: str) -> str:
-        is_raw_byte = "\udc80" <= character <= "\udcff"
-        encoded = character.encode(errors="surrogateescape" if is_raw_byte else "surrogatepass")
-        return "".join(f"\\x{byte:02x}" for byte in encoded)
 
-    return replace_unprintable(text, as_bytes)
+def _as_bytes(character: str) -> str:
+    is_raw_byte = "\udc80" <= character <= "\udcff"
+    encoded = character.encode(errors="surrogateescape" if is_raw_byte else "surrogatepass")
+    return "\\x" + encoded.hex(" ").replace(" ", "\\x")
 
 
 def unescape(text: str) -> bytes:
     """Return the bytes of an escaped name. A backslash that begins no escape stands for itself."""
-
-    def byte_of(found: re.Match[bytes]) -> bytes:
-        return b"\\" if found[1] == b"\\" else bytes([int(found[1][1:], 16)])
-
-    return _ESCAPE.sub(byte_of, printable(text).encode())
+    literal = _BACKSLASH.sub(rb"\\\\", printable(text).encode())
+    return literal.decode("unicode_escape").encode("latin-1")  # that codec takes other bytes as Latin-1
 
 
 def last_name(path: str) -> bytes:

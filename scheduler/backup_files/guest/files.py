@@ -19,7 +19,15 @@ from functools import lru_cache
 from typing import Any, Final
 
 from scheduler.backup_files.guest.file_systems import FileSystem, ReadError
-from scheduler.backup_files.guest.protocol import DATA_BYTES_MAX, DEPTH_MAX, ENTRIES_MAX, JSON_BYTES_MAX, TOP
+from scheduler.backup_files.guest.protocol import (
+    DATA_BYTES_MAX,
+    DEPTH_MAX,
+    ENTRIES_MAX,
+    PATH_BYTES_MAX,
+    TEXT_CHARS_MAX,
+    TOP,
+    text_chars,
+)
 
 Json = dict[str, Any]
 
@@ -30,8 +38,8 @@ _ENCRYPTED: Final = 0x800
 """`FS_IOC_GETFLAGS` and `FS_ENCRYPT_FL` of linux/fs.h."""
 _FSCRYPT: Final = "it is encrypted with fscrypt; restore the disk as a new volume, and unlock it there"
 _KINDS: Final = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
-_NAME_CHARS_MAX: Final = JSON_BYTES_MAX // 24
-"""The sum of the names in a reply. JSON takes up to 12 bytes for a character."""
+_FULL_CHARS: Final = TEXT_CHARS_MAX - 8 * PATH_BYTES_MAX
+"""With more text, a reply takes no further entry. The rest is room for the last entry, the path and a warning."""
 
 
 class NoSuchPath(ReadError):
@@ -153,10 +161,6 @@ def _reason(error: Exception) -> str:
     return f"it can't be read ({error.strerror})"
 
 
-def _name_chars(entry: Json) -> int:
-    return len(entry["name"]) + len(entry.get("target", ""))
-
-
 # --------------------------------------------------------------------------------------------------------------- listings
 
 
@@ -170,8 +174,8 @@ def listing(path: str, after: str, prefix: str) -> Json:
     char_count = 0
     for name in names[first : first + ENTRIES_MAX]:
         entries.append(_entry(f"{path}/{name}", name))
-        char_count += _name_chars(entries[-1])
-        if char_count > _NAME_CHARS_MAX:
+        char_count += text_chars(entries[-1])
+        if char_count > _FULL_CHARS:
             break
     return {"entries": entries, "is_folder": True, "has_more": first + len(entries) < len(names)}
 
@@ -194,11 +198,11 @@ def batch(path: str, after: str, offset: int) -> tuple[Json, bytes]:
             continue
         for piece, data in _pieces("/".join([path, *place]), name, offset if name == after else 0, len(place)):
             is_full = len(content) + len(data) > DATA_BYTES_MAX or len(pieces) == ENTRIES_MAX
-            if is_full or char_count > _NAME_CHARS_MAX:
+            if is_full or char_count > _FULL_CHARS:
                 return {"pieces": pieces, "has_more": True}, bytes(content)
             pieces.append({**piece, "length": len(data)})
             content += data
-            char_count += _name_chars(piece["entry"])
+            char_count += text_chars(piece["entry"])
     return {"pieces": pieces}, bytes(content)
 
 

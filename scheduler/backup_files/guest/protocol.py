@@ -5,12 +5,15 @@ each question is a line of JSON. Each reply is a `HEAD` with two lengths, that m
 """
 
 import struct
+from collections.abc import Mapping
 from typing import Final
 
 BOOTED: Final = b"booted\n"
 STARTED: Final = b"started\n"
 HEAD: Final = struct.Struct(">II")
 JSON_BYTES_MAX: Final = 4 << 20
+TEXT_CHARS_MAX: Final = JSON_BYTES_MAX // 24
+"""The sum of all text in a reply, which the host has to escape. JSON takes up to 12 bytes for a character."""
 DATA_BYTES_MAX: Final = 2 << 20
 ENTRIES_MAX: Final = 500
 """In one reply. It also limits the file systems of a backup."""
@@ -21,3 +24,9 @@ TOP: Final = "."
 """In a download, the name of the file or folder that was asked for."""
 SERIAL_PREFIX: Final = "disk"
 """A disk's serial number is this, and its place in the backup, counted from 1."""
+
+
+def text_chars(fields: Mapping[str, object]) -> int:
+    """Return how much of TEXT_CHARS_MAX one JSON object takes, without the objects inside it."""
+    values = map(fields.get, ("path", "name", "kind", "label", "target", "problem", "warning"))
+    return sum(len(value) for value in values if isinstance(value, str))

@@ -10,7 +10,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from scheduler.backup_files import bundle
+from scheduler.backup_files import bundle, names
 from scheduler.backup_files.dialogue import BadReply, Dialogue, decode_reply
 from scheduler.backup_files.guest.protocol import HEAD
 from scheduler.backup_files.model import Question
@@ -83,3 +83,19 @@ def test_only_a_whole_image_is_split() -> None:
     for other in (b"", image[:512], bytes(1024)):
         with pytest.raises(ValueError, match="not a whole image"):
             bundle.split(other)
+
+
+@pytest.mark.parametrize(
+    ("key", "item"),
+    [
+        ("entries", FILE | {"name": "\x7f" * 400}),
+        ("entries", FILE | {"target": "\x7f" * 400}),
+        ("pieces", {"entry": FILE | {"problem": "\x7f" * 400}}),
+        ("file_systems", FILE | {"label": "\x7f" * 400}),
+    ],
+)
+def test_too_much_text_is_refused_before_it_is_escaped(monkeypatch: pytest.MonkeyPatch, key: str, item: object) -> None:
+    """Each text alone is short enough."""
+    monkeypatch.delattr(names, "escape")
+    with pytest.raises(BadReply, match="too much text"):
+        decode_reply(json.dumps({key: [item] * 500}).encode(), b"")

@@ -57,6 +57,19 @@ def test_any_name_becomes_printable_and_comes_back(name: bytes) -> None:
     assert (text.isprintable(), names.unescape(text), names.printable(text)) == (True, name, text)
 
 
+def test_a_backslash_that_begins_no_escape_stands_for_itself() -> None:
+    """The escapes of Python are none here."""
+    assert names.unescape(r"\n\u0041\101\x4\\x41\\\x41é" + "\\") == r"\n\u0041\101\x4\x41\Aé".encode() + b"\\"
+
+
+def test_long_names_come_in_replies_that_the_host_accepts(tmp_path: Path) -> None:
+    """These links have more text than one reply may."""
+    for index in range(60):
+        (tmp_path / str(index)).symlink_to("\x7f" * 4000)
+    assert ask_folder(tmp_path, Question("/")).has_more
+    assert len(list(pieces_of(tmp_path, "/"))) == 61
+
+
 @pytest.mark.parametrize("entries_max", [1, 2, 3, 500])
 def test_a_tree_arrives_wherever_the_replies_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, entries_max: int
