@@ -1,7 +1,7 @@
 """Turns a download into a stream of bytes: a file's content, or a tar archive of a folder.
 
 The archive is made here from checked pieces, never by the reader. It has only files, folders and symbolic links, all
-below one top folder. Its end marker comes last, so `tar` notices a stream that broke off.
+below one top folder. `tar` does not miss the end marker, so an archive that breaks off must end inside a member.
 """
 
 from __future__ import annotations
@@ -40,6 +40,10 @@ class Content:
         """Return what follows the last piece: nothing."""
         return b""
 
+    def broken_end(self) -> bytes:
+        """Return what follows a failure: nothing."""
+        return b""
+
 
 class Archive:
     """Yields a tar archive whose top folder has the name `top`."""
@@ -49,19 +53,22 @@ class Archive:
         self._top = top
         self._content = Content()
         self._notes: list[str] = []
+        self._is_inside_member = False
 
     def chunks(self, piece: Piece) -> Iterator[bytes]:
         """Yield what a piece adds. Raises BadDownload if a file whose head was sent can't be read to its end."""
         entry = piece.entry
-        if not self._content.offset:
+        if not self._is_inside_member:
             if reason := why_skipped(piece):
                 if len(self._notes) < NOTES_MAX:
                     self._notes.append(f"{entry.name}: {reason}\n")
                 return
             yield _head(b"/".join((self._top, *place_of(entry.name))), entry)
+            self._is_inside_member = True
         yield from self._content.chunks(piece)
         if piece.is_last:
             yield _padding(entry.size_bytes)
+            self._is_inside_member = False
 
     def end(self) -> bytes:
         """Return the end of the archive. Beside the top folder, a text file lists what was left out."""
@@ -71,6 +78,12 @@ class Archive:
         text = "".join(self._notes).encode()
         head = _head(self._top + b".left-out.txt", Entry("", EntryKind.FILE, len(text), 0o644))
         return head + text + _padding(len(text)) + marker
+
+    def broken_end(self) -> bytes:
+        """Return what follows a failure, so that `tar` fails too: the head of a file whose content never comes."""
+        if self._is_inside_member:
+            return b""  # a head would be taken for the content that is missing
+        return _head(self._top + b".incomplete", Entry("", EntryKind.FILE, tarfile.BLOCKSIZE, 0o644))
 
 
 def _head(path: bytes, entry: Entry) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from pathlib import Path
 
 from scheduler.backup_files import names
@@ -22,3 +23,10 @@ def ask_folder(root: Path, question: Question) -> Reply:
     else:
         reply, content = files.listing(f"{root}{path}", after, prefix), b""
     return decode_reply(json.dumps({"path": path, **reply}).encode(), content)
+
+
+def tar_accepts(archive: bytes) -> bool:
+    """Tell whether the real `tar` unpacks an archive without an error. Asserts that it finds a member."""
+    done = subprocess.run(["tar", "-xvO"], input=archive, capture_output=True, check=False)
+    assert b"/\n" in done.stderr, done.stderr
+    return done.returncode == 0

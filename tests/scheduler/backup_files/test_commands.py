@@ -16,7 +16,7 @@ from ringstead.services.controller import wire
 from scheduler.backup_files.guest import files
 from scheduler.backup_files.model import Reply
 from scheduler.requests.backup_files import ReadBackupFiles
-from tests.scheduler.backup_files.folders import ask_folder
+from tests.scheduler.backup_files.folders import ask_folder, tar_accepts
 from tests.support.command_line import Answer, call
 
 pytestmark = pytest.mark.medium
@@ -89,3 +89,10 @@ def test_a_failure_gets_one_line_and_leaves_nothing(words: list[str], problem: s
     """Not even a part of a folder stays."""
     answer = backup("get", *words)
     assert (answer.code > 0, problem in answer.error.splitlines()[-1], os.listdir()) == (True, True, [])
+
+
+def test_an_archive_that_breaks_off_fails_in_tar_too() -> None:
+    """A pipeline has the exit code of its last command."""
+    assert tar_accepts(backup("get", "/here", "-").out.encode())
+    answer = backup("get", "/broken", "-")
+    assert (answer.code, tar_accepts(answer.out.encode())) == (1, False)

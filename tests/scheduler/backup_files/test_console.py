@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 
 import httpx
 import pytest
 
 from proxy.identity.profiles import ProjectRole
+from scheduler.backup_files.guest import files
 from scheduler.backup_files.guest.protocol import DATA_BYTES_MAX
 from scheduler.backup_files.model import Question, Reply
 from scheduler.drivers.hypervisor import Refused
@@ -17,7 +19,7 @@ from scheduler.requests.backups import CreateBackup
 from scheduler.requests.volumes import CreateVolume
 from tests.ringstead.api.console.visitor import new_visitor
 from tests.ringstead.api.support import ServedApi, served_api
-from tests.scheduler.backup_files.folders import ask_folder
+from tests.scheduler.backup_files.folders import ask_folder, tar_accepts
 
 pytestmark = pytest.mark.slow
 
@@ -55,6 +57,19 @@ async def test_names_and_content_stay_inert(api: ServedApi) -> None:
     for path in ("/disk1/large", "/disk1"):
         with pytest.raises(httpx.TransportError):
             await alice.get("/backups/files/download", name="one", path=path)
+
+
+async def test_an_archive_that_breaks_off_fails_in_tar(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It breaks off between two members. A client may keep what it has got."""
+    monkeypatch.setattr(files, "ENTRIES_MAX", 1)
+    alice = await new_visitor(api)
+    received = b""
+    query = {"name": "one", "path": "/disk1"}
+    async with alice.client.stream("GET", "/console/backups/files/download", params=query) as response:
+        with suppress(httpx.TransportError):
+            async for chunk in response.aiter_bytes():
+                received += chunk
+    assert not tar_accepts(received)
 
 
 async def test_only_members_read_files_and_each_attempt_is_audited(api: ServedApi) -> None:

@@ -18,7 +18,7 @@ from scheduler.backup_files.download import BadDownload, Download
 from scheduler.backup_files.guest import files
 from scheduler.backup_files.model import Entry, EntryKind, Piece, Question, Reply
 from scheduler.backup_files.saving import saving
-from tests.scheduler.backup_files.folders import ask_folder
+from tests.scheduler.backup_files.folders import ask_folder, tar_accepts
 
 
 def folder(name: str, problem: str = "") -> Piece:
@@ -223,3 +223,12 @@ def test_an_archive_names_what_it_lacks() -> None:
         assert {each.name: each.mode for each in tar} == {"d": 0o500, "d/a": 0o755, "d.left-out.txt": 0o644}
         notes = tar.extractfile("d.left-out.txt").read()
     assert notes == b"null: it is a device, a pipe or a socket\nsecret: it is encrypted\n"
+
+
+def test_tar_refuses_an_archive_wherever_it_breaks_off() -> None:
+    """Also between two members, and one byte before the end of a file."""
+    archive, data = Archive(b"d"), b""
+    for piece in (TOP, file("a", b"dat"), file("a", b"a", 3), link("b"), file("c", b"", size_bytes=0)):
+        data += b"".join(archive.chunks(piece))
+        assert not tar_accepts(data + archive.broken_end())
+    assert tar_accepts(data + archive.end())

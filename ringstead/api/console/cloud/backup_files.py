@@ -137,11 +137,15 @@ async def download(visit: Visit) -> Response:
         return ()
 
     async def chunks(pieces: tuple[Piece, ...]) -> AsyncIterator[bytes]:
-        while pieces:
-            for chunk in (chunk for piece in pieces for chunk in stream.chunks(piece)):
-                await trio.lowlevel.checkpoint()  # a hole can be terabytes of zeros
-                yield chunk
-            pieces = await next_pieces()
+        try:
+            while pieces:
+                for chunk in (chunk for piece in pieces for chunk in stream.chunks(piece)):
+                    await trio.lowlevel.checkpoint()  # a hole can be terabytes of zeros
+                    yield chunk
+                pieces = await next_pieces()
+        except Exception:
+            yield stream.broken_end()
+            raise
         yield stream.end()
 
     try:

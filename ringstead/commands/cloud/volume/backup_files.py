@@ -7,6 +7,7 @@ import os
 import stat
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from itertools import chain
@@ -214,10 +215,16 @@ def _write_out(top: Piece, rest: Iterator[Piece], name: bytes) -> list[Piece]:
         raise UsageError("a guest's file could steer the terminal; pipe it to `less`, or name a TARGET")
     stream = Archive(name) if top.entry.kind == "folder" else Content()
     skipped = []
-    for piece in chain([top], rest):
-        sys.stdout.buffer.writelines(stream.chunks(piece))
-        if why_skipped(piece):
-            skipped.append(piece)
+    try:
+        for piece in chain([top], rest):
+            sys.stdout.buffer.writelines(stream.chunks(piece))
+            if why_skipped(piece):
+                skipped.append(piece)
+    except BaseException:
+        with suppress(OSError):  # the pipe may be what has failed
+            sys.stdout.buffer.write(stream.broken_end())
+            sys.stdout.buffer.flush()
+        raise
     sys.stdout.buffer.write(stream.end())
     sys.stdout.buffer.flush()
     return skipped
