@@ -15,11 +15,15 @@ from ringstead.errors import RingsteadError
 from ringstead.services.controller import wire
 from scheduler.backup_files.guest import files
 from scheduler.backup_files.model import Reply
+from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.requests.backup_files import ReadBackupFiles
+from scheduler.requests.backups import ShowBackup
 from tests.scheduler.backup_files.folders import ask_folder, tar_accepts
 from tests.support.command_line import Answer, call
 
 pytestmark = pytest.mark.medium
+
+BACKUP = BackupRecord("its-id", "night", "demo", SourceKind.VOLUME, "data-id", "data", BackupState.AVAILABLE, 0.0)
 
 
 @pytest.fixture(autouse=True)
@@ -27,7 +31,12 @@ def _backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The current folder is empty. Each question is pending once, and `/broken` fails after its first part."""
     pending: set[object] = set()
 
-    def ask(self: Controller, operation: str, *, sent: ReadBackupFiles, **message: object) -> dict[str, object]:
+    def ask(
+        self: Controller, operation: str, *, sent: ReadBackupFiles | ShowBackup, **message: object
+    ) -> dict[str, object]:
+        if isinstance(sent, ShowBackup):
+            return {"answer": wire.encode_answer(sent, BACKUP)}
+        assert (sent.name, sent.project) == (BACKUP.id, BACKUP.project), "the name can pass to another backup"
         question = wire.decode_request(json.loads(json.dumps(message))).question
         if question.path == "/broken" and question.after:
             raise RingsteadError("a block is damaged")

@@ -39,14 +39,16 @@ class _Reader:
 
     def __init__(self, session: Session, name: str, project: str, progress: Progress) -> None:
         self._session = session
-        self._backup = (name, project)
+        self.backup = session.send(ShowBackup(name, project), typed=True)
+        """Questions go by its id, because its name can pass to another backup meanwhile."""
         self._progress = progress
         self.path = ""
         self.fetched_bytes = 0
 
     def ask(self, question: Question) -> Reply:
         """Return the reply, however long the reader takes."""
-        while (reply := self._session.send(ReadBackupFiles(*self._backup, question), typed=True)).is_pending:
+        request = ReadBackupFiles(self.backup.id, self.backup.project, question)
+        while (reply := self._session.send(request, typed=True)).is_pending:
             self._progress.show("waiting for the VM that reads the backup")
         if reply.warning:
             self._progress.note_once(reply.warning, "warning")
@@ -126,8 +128,7 @@ def files(session: Session, name: str, path: str, project: str) -> None:
         listed = {"file_systems": [*map(asdict, reply.file_systems)], "entries": [*map(asdict, entries)]}
         click.echo(json.dumps({"path": reply.path, **listed, "fetched_bytes": reply.fetched_bytes}))
     elif reply.file_systems:
-        disks = session.send(ShowBackup(name, project), typed=True).disks
-        _print_file_systems(reply.file_systems, [each.name for each in disks])
+        _print_file_systems(reply.file_systems, [each.name for each in reader.backup.disks])
     else:
         if reply.path != "/" + question.path.strip("/"):
             click.echo(f"note: this is {reply.path}", err=True)
