@@ -59,9 +59,13 @@ def locate(file_systems: Mapping[str, FileSystem], path: str) -> str:
         return _resolve(file_systems[first].folder(), rest)
     holders = []
     for each in file_systems.values():
-        with suppress(ReadError):
-            if os.path.lexists(f"{each.folder()}/{first}"):
+        try:
+            if _exists(f"{each.folder()}/{first}"):
                 holders.append(each)
+        except ReadError:  # it is not mounted, and has a `problem`
+            continue
+        except OSError as error:
+            raise ReadError(f"/{each.name}/{first}: {_reason(error)}; begin the path with a file system") from None
     if len(holders) == 1:
         return _resolve(holders[0].folder(), names)
     if holders:
@@ -70,6 +74,15 @@ def locate(file_systems: Mapping[str, FileSystem], path: str) -> str:
     closed = [each for each in file_systems.values() if each.problem and each.kind not in ("", "swap")]
     hint = f"; /{closed[0].name} was not searched, because {closed[0].problem}" if closed else ""
     raise NoSuchPath(f"no file system of the backup has /{first}{hint}")
+
+
+def _exists(path: str) -> bool:
+    """Tell whether something is at a path. Raises OSError where `os.path.lexists` would take damage for absence."""
+    try:
+        os.lstat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
 
 
 def _resolve(root: str, names: list[str]) -> str:
@@ -84,7 +97,7 @@ def _resolve(root: str, names: list[str]) -> str:
         elif name not in ("", "."):
             folder = "/".join([root, *reached])
             path = f"{folder}/{name}"
-            if not os.path.lexists(path):
+            if not _exists(path):
                 _require_plain(folder)
                 raise NoSuchPath(f"the backup has no {shown(path)}" + (", to which a link leads" if link_count else ""))
             if not os.path.islink(path):
