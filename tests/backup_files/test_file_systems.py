@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import stat
 import subprocess
@@ -194,6 +195,29 @@ def test_missing_and_damaged_disks_are_explained(tmp_path: Path) -> None:
         problem = ask(Question(PATHS["btrfs"])).problem
         assert problem.startswith("/disk1-part5: it can't be mounted (BTRFS error"), problem
         assert ask(Question("/etc")).entries[0].name == "hostname"
+
+
+def test_copies_of_a_btrfs_are_read_under_their_own_names(tmp_path: Path) -> None:
+    """They have the same UUIDs, and differ in one small file, whose content is in a node of the tree."""
+    (tmp_path / "root").mkdir()
+    (tmp_path / "root/note").write_text("the original")
+    original, copy = tmp_path / "1.raw", tmp_path / "2.raw"
+    options = ("--quiet", "--csum", "sha256", "--nodesize", "4096", "--rootdir", tmp_path / "root")
+    with original.open("wb") as file:
+        file.truncate(128 << 20)
+    subprocess.run(["mkfs.btrfs", *options, original], check=True)
+    disk = bytearray(original.read_bytes())
+    while (at := disk.find(b"the original")) >= 0:
+        disk[at : at + 12] = b"the snapshot"
+        node = at - at % 4096
+        disk[node : node + 32] = hashlib.sha256(disk[node + 32 : node + 4096]).digest()
+    copy.write_bytes(disk)
+    with reader(tmp_path, [FileDisk(original), FileDisk(copy)]) as ask:
+        assert [each.name for each in ask(Question("/")).file_systems] == ["disk1", "disk2"]
+        assert ask(Question("/note")).problem.startswith("several file systems have /note")
+        for path, content in [("/disk1/note", b"the original"), ("/disk2/note", b"the snapshot")] * 2:
+            reply = ask(Question(path, is_download=True))
+            assert (reply.problem, [piece.data for piece in reply.pieces]) == ("", [content])
 
 
 def test_an_ntfs_whose_log_cannot_be_replayed_is_read_with_a_warning(tmp_path: Path) -> None:

@@ -87,6 +87,8 @@ class FileSystem:
         self.disk_number = disk_number
         self.further: list[FileSystem] = []
         """The other devices of a Btrfs."""
+        self.twins: list[FileSystem] = []
+        """The other copies of a Btrfs, such as snapshots of its logical volume. Linux can't tell them from it."""
         self.warning = ""
         """Why its files may be out of date, once it is mounted."""
         self._device = device
@@ -96,6 +98,7 @@ class FileSystem:
         self.kind = found.get("ID_FS_TYPE", "")
         self.label = found.get("ID_FS_LABEL", "")
         self.uuid = found.get("ID_FS_UUID", "")
+        self.device_uuid = found.get("ID_FS_UUID_SUB", "")
         self.has_partitions = "ID_PART_TABLE_TYPE" in found
         self.problem = "" if self.kind in _OPTIONS else _UNREADABLE.get(self.kind, f"it is not supported; {_INSTEAD}")
 
@@ -117,6 +120,12 @@ class FileSystem:
             raise ReadError(f"/{self.name}: {self.problem}")
         return self._folder
 
+    def unmount(self) -> None:
+        """Unmount it until its next use. Raises ReadError."""
+        if self._folder:
+            run("/busybox", "umount", self._folder)
+            self._folder = ""
+
     def _mount(self) -> str:
         """Mount it read-only, which replays its journal, and return the folder."""
         folder = f"/mnt/{self.name}"
@@ -130,6 +139,8 @@ class FileSystem:
             run("ntfs-3g", "-o", options, device, folder)
             return folder
         options += "".join(f",device={each.writable_device()}" for each in self.further)
+        for twin in self.twins:
+            twin.unmount()
         run("dmesg", "-c")
         if _try("mount", "-t", self.kind, "-o", options, device, folder).returncode:
             raise ReadError(_kernel_complaint())
@@ -221,13 +232,23 @@ def _logical_volumes(physical: list[FileSystem]) -> list[FileSystem]:
 
 
 def _with_btrfs_joined(found: list[FileSystem]) -> list[FileSystem]:
-    """Return the list with only the first device of each Btrfs, which gets the others as `further`."""
-    firsts: dict[str, FileSystem] = {}
-    joined = []
+    """Return the list with only the first device of each Btrfs, which gets the others as `further`.
+
+    Copies of one device stay separate, as `twins`.
+    """
+    by_uuid: dict[str, list[FileSystem]] = {}
     for each in found:
-        first = firsts.setdefault(each.uuid, each) if each.kind == "btrfs" else each
-        if first is each:
-            joined.append(each)
-        else:
-            first.further.append(each)
-    return joined
+        if each.kind == "btrfs":
+            by_uuid.setdefault(each.uuid, []).append(each)
+    for devices in by_uuid.values():
+        distinct_count = len({each.device_uuid for each in devices})
+        if distinct_count == len(devices):
+            devices[0].further = devices[1:]
+        elif distinct_count == 1:
+            for each in devices:
+                each.twins = [other for other in devices if other is not each]
+        else:  # nothing tells which of them belong together
+            for each in devices:
+                each.problem = f"it is a part of a Btrfs of which the backup has several copies; {_INSTEAD}"
+    further = {other for each in found for other in each.further}
+    return [each for each in found if each not in further]

@@ -60,7 +60,7 @@ def locate(file_systems: Mapping[str, FileSystem], path: str) -> str:
     holders = []
     for each in file_systems.values():
         try:
-            if _exists(f"{each.folder()}/{first}"):
+            if _has_at_top(each, first):
                 holders.append(each)
         except ReadError:  # it is not mounted, and has a `problem`
             continue
@@ -74,6 +74,12 @@ def locate(file_systems: Mapping[str, FileSystem], path: str) -> str:
     closed = [each for each in file_systems.values() if each.problem and each.kind not in ("", "swap")]
     hint = f"; /{closed[0].name} was not searched, because {closed[0].problem}" if closed else ""
     raise NoSuchPath(f"no file system of the backup has /{first}{hint}")
+
+
+@lru_cache(maxsize=ENTRIES_MAX)
+def _has_at_top(file_system: FileSystem, name: str) -> bool:
+    """Tell whether its root has the name. Without the cache, twins would be mounted in turn for every question."""
+    return _exists(f"{file_system.folder()}/{name}")
 
 
 def _exists(path: str) -> bool:

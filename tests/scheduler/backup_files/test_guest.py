@@ -10,7 +10,7 @@ import pytest
 
 from scheduler.backup_files.guest import files
 from scheduler.backup_files.guest.__main__ import answer
-from scheduler.backup_files.guest.file_systems import FileSystem
+from scheduler.backup_files.guest.file_systems import FileSystem, _with_btrfs_joined
 
 
 def mounted(folder: Path) -> FileSystem:
@@ -41,3 +41,17 @@ def test_damage_is_not_taken_for_absence(tmp_path: Path, monkeypatch: pytest.Mon
     for path in ("/disk2/etc/none", "/disk2/etc/hosts/below"):
         with pytest.raises(files.NoSuchPath):
             files.locate(found, path)
+
+
+@pytest.mark.parametrize(
+    ("device_uuids", "further_counts", "is_readable"),
+    [("ab", [1], True), ("aa", [0, 0], True), ("aab", [0, 0, 0], False)],
+)
+def test_only_different_devices_form_one_btrfs(device_uuids: str, further_counts: list[int], is_readable: bool) -> None:
+    """A copy of a device is listed by itself."""
+    devices = [FileSystem(f"disk{number}", "", 0, number) for number in range(1, len(device_uuids) + 1)]
+    for each, device_uuid in zip(devices, device_uuids, strict=True):
+        vars(each).update(kind="btrfs", uuid="same", device_uuid=device_uuid, problem="")
+    joined = _with_btrfs_joined(devices)
+    assert [len(each.further) for each in joined] == further_counts
+    assert {not each.problem for each in joined} == {is_readable}
