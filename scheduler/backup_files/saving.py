@@ -27,6 +27,15 @@ from scheduler.backup_files.model import Entry, EntryKind, Piece
 
 _CONTENT: Final = "incomplete"
 """The download's name inside the private folder."""
+_REFUSALS: Final = {
+    errno.ENAMETOOLONG: "its name is too long for this machine",  # those of NTFS and FAT can have over 255 bytes
+    errno.EEXIST: "the target's file system takes its name for that of another entry",
+    **dict.fromkeys(
+        (errno.EINVAL, errno.EILSEQ, errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS),
+        "the target's file system allows no such name or link",
+    ),
+}
+"""The errors of creating an entry that concern only that entry."""
 
 
 class Saver:
@@ -41,21 +50,22 @@ class Saver:
         self._folders: list[tuple[int, Entry]] = []
         """The open folders that lead to the present entry."""
         self._file: int | None = None
-        self._too_long: tuple[bytes, ...] = ()
-        """The last place whose name this machine has refused. Those of NTFS and FAT can have over 255 bytes."""
+        self._refused: tuple[bytes, ...] = ()
+        """The last place that the local file system has refused."""
 
     def write(self, piece: Piece) -> None:
         """Write the next piece. A file that turns out to be unreadable is removed again."""
         place = place_of(piece.entry.name)
-        if self._too_long and place[: len(self._too_long)] == self._too_long:
+        if self._refused and place[: len(self._refused)] == self._refused:
             return
         try:
             self._write(piece, place)
         except OSError as error:
-            if error.errno != errno.ENAMETOOLONG or not place:
+            is_created = self._file is not None
+            if error.errno not in _REFUSALS or is_created or not place:
                 raise
-            self._too_long = place
-            self.skipped.append(Piece(replace(piece.entry, problem="its name is too long for this machine")))
+            self._refused = place
+            self.skipped.append(Piece(replace(piece.entry, problem=_REFUSALS[error.errno])))
 
     def _write(self, piece: Piece, place: tuple[bytes, ...]) -> None:
         entry = piece.entry

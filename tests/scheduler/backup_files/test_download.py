@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -143,16 +145,37 @@ def test_a_pending_reply_repeats_the_question() -> None:
 def test_the_saver_follows_no_link_by_itself(tmp_path: Path) -> None:
     """It would meet one where the local file system takes `A` and `a` for one name."""
     (outside := tmp_path / "outside").mkdir()
-
-    def save(*pieces: Piece) -> None:
-        with saving(tmp_path / "saved") as saver:
-            for piece in pieces:
+    for name, clashing in {"file": [file("a")], "folder": [folder("a"), file("a/b")]}.items():
+        target = f"{outside}/new" if name == "file" else str(outside)
+        with saving(tmp_path / name) as saver:
+            for piece in (TOP, link("a", target), *clashing, file("z")):
                 saver.write(piece)
+        assert [each.entry.name for each in saver.skipped] == ["a"]
+        assert tree_of(tmp_path / name) == {Path("a"): target, Path("z"): b"data"}
+    assert list(outside.iterdir()) == []
 
-    for second in (file("a"), folder("a")):
-        with pytest.raises(FileExistsError):
-            save(TOP, link("a", f"{outside}/new"), second)
-    assert list(tmp_path.rglob("*")) == [outside]
+
+@pytest.mark.parametrize(("call", "code"), [("symlink", errno.EPERM), ("mkdir", errno.EINVAL)])
+def test_what_the_local_file_system_refuses_is_left_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str, code: int
+) -> None:
+    """These are the errors of FAT. The rest is saved."""
+    with saving(tmp_path / "saved") as saver:
+        saver.write(TOP)
+        monkeypatch.setattr(os, call, Mock(side_effect=OSError(code, "refused")))
+        for piece in (link("a") if call == "symlink" else folder("a"), file("z")):
+            saver.write(piece)
+    assert [(each.entry.name, bool(each.entry.problem)) for each in saver.skipped] == [("a", True)]
+    assert tree_of(tmp_path / "saved") == {Path("z"): b"data"}
+
+
+def test_a_refused_write_ends_the_download(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a part of the file would stay."""
+    monkeypatch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.EPERM, "refused")))
+    with saving(tmp_path / "saved") as saver:
+        saver.write(TOP)
+        with pytest.raises(PermissionError):
+            saver.write(file("a"))
 
 
 def test_a_broken_download_leaves_nothing(tmp_path: Path) -> None:

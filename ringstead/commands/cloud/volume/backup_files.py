@@ -250,7 +250,7 @@ def _report(session: Session, reader: _Reader, saved: Saver | None, skipped: lis
             amount = f"{count_text(saved.file_count, 'file')}, {size_text(saved.size_bytes)}"
             click.echo(f"saved {reader.path} as {_shown(saved.target)}: {amount}")
     if unread_count := sum(bool(each.entry.problem) for each in skipped):
-        raise RingsteadError(f"the download lacks {count_text(unread_count, 'item')} that could not be read")
+        raise RingsteadError(f"the download lacks {count_text(unread_count, 'item')} that could not be read or saved")
 
 
 # ------------------------------------------------------------------------------------------------------------------ image
