@@ -103,7 +103,7 @@ class FileReaders:
                 try:
                     return await verbs.ask(host_id, spec, self._tools.images.source(image), question)
                 except NextHost:
-                    await self._release(backup.id)
+                    await self._leave_host(backup.id, host_id)
                     failed.append(host_id)
                     if len(failed) == HOSTS_TRIED_MAX or self._hosts().keys() <= set(failed):
                         raise
@@ -130,13 +130,13 @@ class FileReaders:
         return {host_id: verbs for verbs in offered if verbs is not None for host_id in verbs.hosts()}
 
     async def _place(self, backup: BackupRecord, failed: Collection[str]) -> tuple[str, FileReaderVerbs]:
-        """Return the host that is claimed for the backup's reader. Claim one if none is, or that one is down."""
+        """Return the host that is claimed for the backup's reader. If none is, or it is down, claim one not in `failed`."""
         tools = self._tools
         async with self._claiming:
             hosts = self._hosts()
             claims = await tools.database.look_up(_read_claims)
             for own in (each for each in claims if each.backup_id == backup.id):
-                if own.host_id in hosts and own.host_id not in failed:
+                if own.host_id in hosts:
                     return own.host_id, hosts[own.host_id]
                 await self._release(backup.id)
             if not tools.has_format_5():
@@ -183,6 +183,13 @@ class FileReaders:
             if claim.host is not None:
                 return claim.host.host_id
         raise TryAgain("the file reader's claim was released by another controller; try again")
+
+    async def _leave_host(self, backup_id: str, host_id: str) -> None:
+        """Release the backup's claim, unless another request has moved it from that host already."""
+        async with self._claiming:
+            claims = await self._tools.database.look_up(_read_claims)
+            if any((each.backup_id, each.host_id) == (backup_id, host_id) for each in claims):
+                await self._release(backup_id)
 
     async def _release(self, backup_id: str) -> None:
         await self._tools.database.block(lambda: self._tools.claims.release([CLAIM_PREFIX + backup_id]))

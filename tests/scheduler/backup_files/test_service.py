@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from ringstead.api.core import rights
 from scheduler.backup_files import bundle
@@ -138,3 +139,27 @@ async def test_an_idle_reader_makes_room(site: Site, monkeypatch: pytest.MonkeyP
     await site.ask(read("three"))
     assert claimed(site).keys() == hosts.readers.keys()
     assert (len(hosts.readers), two.id in hosts.readers, three.id in hosts.readers) == (2, False, True)
+
+
+async def test_a_late_failure_leaves_the_moved_claim(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two requests learn that a host has failed, one after the other has moved the reader."""
+    hosts = Hosts(site)
+    await site.ask(IMAGE)
+    await site.ask(read())
+    hosts.broken |= set(claimed(site).values())
+    is_asked, is_moved = trio.Event(), trio.Event()
+
+    async def ask(host_id: str, spec: ReaderSpec, image: ImageSource, question: Question) -> Reply:
+        if question.path == "/late":
+            is_asked.set()
+            await is_moved.wait()
+        return await Hosts.ask(hosts, host_id, spec, image, question)
+
+    monkeypatch.setattr(hosts, "ask", ask)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(site.ask, read(path="/late"))
+        await is_asked.wait()
+        await site.ask(read())
+        monkeypatch.delattr(FileReaders, "_release")
+        is_moved.set()
+    assert claimed(site) == {backup_id: host_id for backup_id, (host_id, _) in hosts.readers.items()}
