@@ -10,6 +10,7 @@ Invariant: the claim is taken before the reader starts, and released after it ha
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
@@ -23,7 +24,7 @@ from scheduler.backup_files import bundle
 from scheduler.backup_files.model import Question, Reply
 from scheduler.backup_files.verbs import CLAIM_PREFIX, MEMORY_MIB, FileReaderVerbs, ReaderSpec, file_reader_verbs
 from scheduler.claims.tables import CLAIMS
-from scheduler.drivers.hypervisor import HypervisorError, NextHost, TryAgain
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, TryAgain, Unreachable
 from scheduler.errors import NoValidHost
 from scheduler.placement.request import Flavor, ServerRequest
 from scheduler.pools.placement_requests import memory_claim_mib
@@ -40,6 +41,8 @@ IN_USE_S: Final = 2.0
 """A reader that was asked so recently is taken to be between two parts of a download."""
 SWEEP_S: Final = 30.0
 LIST_S_MAX: Final = 5.0
+STOP_S_MAX: Final = 5.0
+"""All projects' questions wait meanwhile."""
 FIRST_LOOK_S_MAX: Final = 30.0
 NO_IMAGE: Final = (
     "reading a backup's files needs an image; an administrator builds it with `ringstead backup files-image`"
@@ -159,13 +162,23 @@ class FileReaders:
         else:
             return claims
         idle_s = await self._idle_times(rivals)
-        idlest = max(rivals, key=lambda each: idle_s.get(each, float("inf")))
-        if idle_s.get(idlest, IN_USE_S) < IN_USE_S or self._asking[idlest.backup_id]:
+        unasked = [each for each in rivals if not self._asking[each.backup_id]]
+        unused = [each for each in unasked if idle_s.get(each, math.inf) >= IN_USE_S]
+        if not unused:
             raise TryAgain(refusal)
-        if idlest in idle_s and (verbs := self._hosts().get(idlest.host_id)) is not None:
-            await verbs.stop(idlest.host_id, idlest.backup_id)
+        idlest = max(unused, key=lambda each: idle_s.get(each, math.inf))
+        if idlest in idle_s:
+            await self._stop(idlest)
         await self._release(idlest.backup_id)
         return await self._make_room(project, [each for each in claims if each != idlest], hosts)
+
+    async def _stop(self, claim: _Claimed) -> None:
+        """End a claim's reader, unless its host is down. Raises TryAgain if it may still run."""
+        with trio.move_on_after(STOP_S_MAX), suppress(Unreachable):
+            if (verbs := self._hosts().get(claim.host_id)) is not None:
+                await verbs.stop(claim.host_id, claim.backup_id)
+            return
+        raise TryAgain("the file reader of another backup has not ended yet; try again later")
 
     async def _book(self, backup: BackupRecord, hosts: frozenset[str]) -> str:
         """Claim a reader's memory on one of these hosts, outside any quota, and return that host."""

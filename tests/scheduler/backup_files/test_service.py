@@ -54,6 +54,9 @@ class Hosts:
     async def stop(self, host_id: str, backup_id: str) -> None:
         del self.readers[backup_id]
 
+    def idle(self, backup_id: str, idle_s: float) -> None:
+        self.readers[backup_id] = (self.readers[backup_id][0], idle_s)
+
 
 def read(name: str = "one", path: str = "/etc", project: str = "demo") -> ReadBackupFiles:
     return ReadBackupFiles(name, project, Question(path))
@@ -163,3 +166,36 @@ async def test_a_late_failure_leaves_the_moved_claim(site: Site, monkeypatch: py
         monkeypatch.delattr(FileReaders, "_release")
         is_moved.set()
     assert claimed(site) == {backup_id: host_id for backup_id, (host_id, _) in hosts.readers.items()}
+
+
+async def with_two_readers(site: Site) -> tuple[Hosts, str, str]:
+    """Fill the project's limit, and return the hosts and the two backups' ids. The backup `three` has no reader."""
+    hosts = Hosts(site)
+    await site.ask(IMAGE)
+    for name in ("two", "three"):
+        await site.backup(name, volume="data")
+    for name in ("one", "two"):
+        await site.ask(read(name))
+    one, two = hosts.readers
+    return hosts, one, two
+
+
+async def test_a_reader_that_is_about_to_start_is_passed_over(site: Site) -> None:
+    """Its host does not list it while the image arrives. The idle one makes room."""
+    hosts, one, two = await with_two_readers(site)
+    del hosts.readers[one]
+    hosts.idle(two, 60.0)
+    with site.controller.file_readers._in_use(one):
+        await site.ask(read("three"))
+    assert (one in claimed(site), two in claimed(site)) == (True, False)
+
+
+async def test_a_reader_that_does_not_end_holds_nobody_up(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It keeps its claim."""
+    hosts, one, two = await with_two_readers(site)
+    hosts.idle(two, 60.0)
+    monkeypatch.setattr(hosts, "stop", lambda host_id, backup_id: trio.sleep_forever())
+    monkeypatch.setattr(file_readers, "STOP_S_MAX", 0.0)
+    assert "has not ended yet" in await site.refused(read("three"))
+    await site.ask(read("one"))
+    assert claimed(site).keys() == {one, two}
