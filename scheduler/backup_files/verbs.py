@@ -29,10 +29,11 @@ class ReaderSpec:
 
 @dataclass(frozen=True)
 class RunningReader:
-    """A reader on a host. `idle_s` is 0 while it has a question."""
+    """A reader on a host. `idle_s` is 0 while it has a question. With `is_downloading`, its last download has more."""
 
     backup_id: str
     idle_s: float
+    is_downloading: bool = False
 
 
 class FileReaderVerbs(Protocol):

@@ -22,7 +22,14 @@ from sqlalchemy import Connection, select
 
 from scheduler.backup_files import bundle
 from scheduler.backup_files.model import Question, Reply
-from scheduler.backup_files.verbs import CLAIM_PREFIX, MEMORY_MIB, FileReaderVerbs, ReaderSpec, file_reader_verbs
+from scheduler.backup_files.verbs import (
+    CLAIM_PREFIX,
+    MEMORY_MIB,
+    FileReaderVerbs,
+    ReaderSpec,
+    RunningReader,
+    file_reader_verbs,
+)
 from scheduler.claims.tables import CLAIMS
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, TryAgain, Unreachable
 from scheduler.errors import NoValidHost
@@ -38,7 +45,9 @@ PROJECT_READERS_MAX: Final = 2
 HOST_READERS_MAX: Final = 4
 HOSTS_TRIED_MAX: Final = 3
 IN_USE_S: Final = 2.0
-"""A reader that was asked so recently is taken to be between two parts of a download."""
+"""A reader that was asked so recently does not make room for another."""
+DOWNLOADING_S: Final = 30.0
+"""The same between two parts of a download. A slow client needs that long for one."""
 SWEEP_S: Final = 30.0
 LIST_S_MAX: Final = 5.0
 STOP_S_MAX: Final = 5.0
@@ -161,13 +170,13 @@ class FileReaders:
             refusal = "all hosts are busy reading the files of other backups; try again later"
         else:
             return claims
-        idle_s = await self._idle_times(rivals)
+        running = await self._running(rivals)
         unasked = [each for each in rivals if not self._asking[each.backup_id]]
-        unused = [each for each in unasked if idle_s.get(each, math.inf) >= IN_USE_S]
+        unused = [each for each in unasked if each not in running or _is_idle(running[each])]
         if not unused:
             raise TryAgain(refusal)
-        idlest = max(unused, key=lambda each: idle_s.get(each, math.inf))
-        if idlest in idle_s:
+        idlest = max(unused, key=lambda each: running[each].idle_s if each in running else math.inf)
+        if idlest in running:
             await self._stop(idlest)
         await self._release(idlest.backup_id)
         return await self._make_room(project, [each for each in claims if each != idlest], hosts)
@@ -207,15 +216,15 @@ class FileReaders:
     async def _release(self, backup_id: str) -> None:
         await self._tools.database.block(lambda: self._tools.claims.release([CLAIM_PREFIX + backup_id]))
 
-    async def _idle_times(self, claims: Collection[_Claimed]) -> dict[_Claimed, float]:
-        """Return how long each claim's reader has been idle. A claim without a reader that answers is left out."""
+    async def _running(self, claims: Collection[_Claimed]) -> dict[_Claimed, RunningReader]:
+        """Return each claim's reader. A claim without a reader that answers is left out."""
         hosts = self._hosts()
-        found: dict[tuple[str, str], float] = {}
+        found: dict[tuple[str, str], RunningReader] = {}
 
         async def ask(host_id: str) -> None:
             with trio.move_on_after(LIST_S_MAX), suppress(HypervisorError):
                 for reader in await hosts[host_id].running(host_id):
-                    found[reader.backup_id, host_id] = reader.idle_s
+                    found[reader.backup_id, host_id] = reader
 
         async with trio.open_nursery() as nursery:
             for host_id in sorted({each.host_id for each in claims} & hosts.keys()):
@@ -227,7 +236,7 @@ class FileReaders:
         async with self._claiming:
             claims = await self._tools.database.look_up(_read_claims)
             unused = [each for each in claims if not self._asking[each.backup_id]]
-            running = await self._idle_times(unused)
+            running = await self._running(unused)
             for claim in unused:
                 if claim not in running:
                     await self._release(claim.backup_id)
@@ -235,6 +244,10 @@ class FileReaders:
     async def run(self) -> None:
         """Sweep until cancelled."""
         await self._tools.jobs.repeat("file-readers", self.sweep, SWEEP_S, pause_first=True)
+
+
+def _is_idle(reader: RunningReader) -> bool:
+    return reader.idle_s >= (DOWNLOADING_S if reader.is_downloading else IN_USE_S)
 
 
 def _with_room(hosts: Collection[str], claims: Collection[_Claimed]) -> frozenset[str]:

@@ -43,7 +43,7 @@ class Vm:
         await trio.sleep(self.reply_s)
         if question.path == "/crash":
             raise BadReply("it has crashed")
-        return Reply(question.path)
+        return Reply(question.path, has_more=question.path == "/large")
 
 
 def start(nursery: trio.Nursery, vm: Vm) -> Reader:
@@ -88,6 +88,19 @@ async def test_questions_are_limited(nursery: trio.Nursery, autojump_clock: obje
         await reader.ask(Question("/more"))
     await trio.sleep(100)
     assert (await reader.ask(Question("/more"))).path == "/more"
+
+
+async def test_a_reader_knows_of_an_unfinished_download(nursery: trio.Nursery, autojump_clock: object) -> None:
+    """Listings change nothing about that."""
+    reader = start(nursery, Vm())
+    for path, is_download, is_downloading in (
+        ("/large", False, False),
+        ("/large", True, True),
+        ("/small", False, True),
+        ("/small", True, False),
+    ):
+        await reader.ask(Question(path, is_download))
+        assert reader.is_downloading == is_downloading
 
 
 def test_the_vm_has_only_read_only_disks_and_its_port() -> None:

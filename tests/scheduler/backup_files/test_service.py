@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -13,7 +14,7 @@ from ringstead.api.core import rights
 from scheduler.backup_files import bundle
 from scheduler.backup_files.model import Question, Reply
 from scheduler.backup_files.verbs import CLAIM_PREFIX, MEMORY_MIB, ReaderSpec, RunningReader
-from scheduler.drivers.hypervisor import ImageSource, NextHost
+from scheduler.drivers.hypervisor import ImageSource, NextHost, TryAgain
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.lifecycle.backups import file_readers
 from scheduler.lifecycle.backups.file_readers import FileReaders
@@ -22,6 +23,7 @@ from scheduler.records.types import ImageRecord
 from scheduler.requests.backup_files import ReadBackupFiles
 from scheduler.requests.images import RegisterImage
 from scheduler.service.service import Caller
+from scheduler.service.volume import backup_files
 from tests.scheduler.site import MIB, Site, running_site
 
 pytestmark = pytest.mark.slow
@@ -38,6 +40,7 @@ class Hosts:
         self.live = {host.uuid for host in link.inventory.hosts}
         self.broken: set[str] = set()
         self.readers: dict[str, tuple[str, float]] = {}
+        self.downloading: set[str] = set()
 
     def hosts(self) -> frozenset[str]:
         return frozenset(self.live if self._link.inventory else ())
@@ -49,7 +52,8 @@ class Hosts:
         return Reply(problem="no such file", is_missing=True) if question.path == "/none" else Reply(question.path)
 
     async def running(self, host_id: str) -> tuple[RunningReader, ...]:
-        return tuple(RunningReader(key, idle_s) for key, (host, idle_s) in self.readers.items() if host == host_id)
+        idle_times = {key: idle_s for key, (host, idle_s) in self.readers.items() if host == host_id}
+        return tuple(RunningReader(key, idle_s, key in self.downloading) for key, idle_s in idle_times.items())
 
     async def stop(self, host_id: str, backup_id: str) -> None:
         del self.readers[backup_id]
@@ -199,3 +203,27 @@ async def test_a_reader_that_does_not_end_holds_nobody_up(site: Site, monkeypatc
     assert "has not ended yet" in await site.refused(read("three"))
     await site.ask(read("one"))
     assert claimed(site).keys() == {one, two}
+
+
+async def test_a_slow_download_keeps_its_reader(site: Site) -> None:
+    """One that was abandoned does not."""
+    hosts, _, two = await with_two_readers(site)
+    hosts.downloading.add(two)
+    hosts.idle(two, file_readers.DOWNLOADING_S - 1)
+    assert "reading the files of" in await site.refused(read("three"))
+    hosts.idle(two, file_readers.DOWNLOADING_S)
+    await site.ask(read("three"))
+    assert two not in claimed(site)
+
+
+async def test_a_download_that_has_begun_waits_for_its_reader(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It does not wait for ever, and a new one is refused at once."""
+    hosts = Hosts(site)
+    await site.ask(IMAGE)
+    monkeypatch.setattr(backup_files, "RETRY_FIRST_S", 0.0)
+    monkeypatch.setattr(hosts, "ask", AsyncMock(side_effect=[*[TryAgain("busy")] * 3, Reply("/etc"), TryAgain("busy")]))
+    first, later = (ReadBackupFiles("one", "demo", Question("/etc", True, after)) for after in ("", "hosts"))
+    assert await site.refused(first) == "busy"
+    assert (await site.ask(later)).path == "/etc"
+    monkeypatch.setattr(backup_files, "RETRY_S_MAX", 0.0)
+    assert await site.refused(later) == "busy"

@@ -56,6 +56,7 @@ class Reader:
         self.name = name
         self.ended = trio.Event()
         self.is_ending = False
+        self.is_downloading = False
         self._error: HypervisorError = TryAgain("the file reader was stopped; try again")
         self._scope = trio.CancelScope()
         self._work: dict[Question, _Work] = {}
@@ -134,6 +135,8 @@ class Reader:
                 work.reply = await dialogue.ask(question)
             if work.reply is None:
                 raise BadReply(f"it did not reply in {REPLY_S_MAX / 60:.0f} minutes")
+            if question.is_download:
+                self.is_downloading = work.reply.has_more
             self._used_s = trio.current_time()
             work.done.set()
 
@@ -182,7 +185,8 @@ async def ask_reader(host: Host, call: AskReader, channel: Channel) -> Reply:
 
 async def list_readers(host: Host, call: ListReaders, channel: Channel) -> tuple[RunningReader, ...]:
     readers = _of_host[host].by_backup
-    return tuple(RunningReader(key, each.idle_s) for key, each in readers.items() if not each.ended.is_set())
+    running = {key: each for key, each in readers.items() if not each.ended.is_set()}
+    return tuple(RunningReader(key, each.idle_s, each.is_downloading) for key, each in running.items())
 
 
 async def stop_reader(host: Host, call: StopReader, channel: Channel) -> None:
