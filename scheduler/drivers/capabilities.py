@@ -6,7 +6,7 @@ rules of `scheduler.drivers.hypervisor` hold here too: things are named by our i
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from enum import Enum
 from typing import Any, Final, Protocol, TypeAlias, cast
@@ -99,6 +99,13 @@ class InstantVerbs(Protocol):
 
         Each is given as the arguments of `Hypervisor.snapshot_disk`. A repetition takes them all anew.
         Without `freeze`, the guest is not asked to freeze, except on a host of release 0.4 or earlier.
+        """
+        ...
+
+    async def refresh(self, server_ids: Iterable[str], disk_ids: Iterable[str]) -> None:
+        """Read anew the hosts of these servers and disks, so that the next inventory is fresh for them.
+
+        It is also fresh for the servers' disks. Unlike a fresh inventory, this costs the same in a pool of any size.
         """
         ...
 

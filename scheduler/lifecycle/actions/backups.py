@@ -7,7 +7,7 @@ to an earlier stage.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Any, Final
@@ -76,22 +76,29 @@ async def snapshot_for_backup(job: Job) -> Outcome:
         return Outcome(data=TaskData(pool=source.pool_id))
     hypervisor = job.tools.pools.hypervisor(source.pool_id)
     verbs = backup_verbs(hypervisor)
-    inventory = await job.tools.pools.poll(source.pool_id, fresh=True)
+    if isinstance(source, ServerRecord):
+        inventory = await _inventory(job, source.pool_id, server_ids=[source.id])
+    else:
+        inventory = await _inventory(job, source.pool_id, disk_ids=[source.id])
     disks, notes = _disks_of(source, volumes, inventory)
     described: dict[str, Any] = {}
     if isinstance(source, ServerRecord):
         described = await job.tools.database.transact(lambda c: description.describe(c, source, inventory))
         described[boot_test.SIGN] = await boot_test.sign_of_life(hypervisor, source.id)
     await job.tools.database.transact(job.fenced)  # a successor may be reading the snapshots by now
+    instant = instant_verbs(hypervisor)
+    present = {disk.disk_id for disk in inventory.disks}
     untracked = []
     for index, disk in enumerate(disks):
-        await hypervisor.delete_disk(snapshot_id(backup.id, index))
+        # Looking for a missing disk asks every host. `snapshot_together` replaces one that the inventory lacks.
+        if instant is None or snapshot_id(backup.id, index) in present:
+            await hypervisor.delete_disk(snapshot_id(backup.id, index))
         if reason := await verbs.track_changes(disk.disk_id):
             untracked.append(index)
             notes.append(f"whole disks are read: {reason}")
     taken_s = job.tools.now_s()
     wanted = [(d.disk_id, snapshot_id(backup.id, i), f"backup {backup.name} {d.name}") for i, d in enumerate(disks)]
-    if (instant := instant_verbs(hypervisor)) is None:
+    if instant is None:
         for each in wanted:
             await hypervisor.snapshot_disk(*each)
     else:
@@ -108,6 +115,18 @@ async def snapshot_for_backup(job: Job) -> Outcome:
         data=BackupProgress(pool=source.pool_id, described=described, untracked=tuple(untracked), notices=tuple(notes)),
         changes=[_change(backup.id, contents=[asdict(disk) for disk in disks], created_s=taken_s)],
     )
+
+
+async def _inventory(
+    job: Job, pool_id: str, *, server_ids: Iterable[str] = (), disk_ids: Iterable[str] = ()
+) -> PoolInventory:
+    """Return a pool's inventory that is fresh at least for these servers, their disks, and these disks."""
+    hypervisor = job.tools.pools.hypervisor(pool_id)
+    instant = instant_verbs(hypervisor)
+    if instant is None:
+        return await job.tools.pools.poll(pool_id, fresh=True)
+    await instant.refresh(server_ids, disk_ids)
+    return await hypervisor.inventory()
 
 
 async def find_snapshot_for_backup(job: Job) -> Outcome:
@@ -192,7 +211,7 @@ async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
     A stalled earlier attempt can replace the snapshots at any time, so the export compares their uuids before and after.
     """
     ids = {read_disk_id(job, backup, index) for index in range(len(backup.disks))}
-    inventory = await job.tools.pools.poll(job.task.data.pool, fresh=True)
+    inventory = await _inventory(job, job.task.data.pool, disk_ids=sorted(ids))
     if len(uuids := {disk.uuid for disk in inventory.disks if disk.disk_id in ids}) < len(ids):
         raise TryAgain(f"a snapshot of backup {backup.name} is missing")
     return uuids

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import traceback
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
@@ -126,6 +127,24 @@ async def test_a_server_is_backed_up_in_increments_and_restored_on_both_kinds(si
     assert "its first disk is /dev/xvda" in " ".join(task.data.notices)
     assert (await holds(site, "twin"), await holds(site, "twin-data")) == ({3: 1}, {5: 2})
     assert "acpi" in site.vm("twin")["platform"]
+
+
+async def test_a_backup_reads_only_the_host_of_its_source(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With one of each server a minute, asking all hosts would cost servers times hosts."""
+    await site.server("web", image="idle", zone="z3")
+    hosts, asked = pool_of(site).hosts, []
+    refresh = hosts.refresh
+
+    async def noted(wanted: Any = None, **options: Any) -> Any:
+        calls = {frame.name for frame in traceback.extract_stack()}
+        if calls & {"snapshot_for_backup", "export_backup", "tidy_backup"}:
+            asked.append(wanted)
+        return await refresh(wanted, **options)
+
+    monkeypatch.setattr(hosts, "refresh", noted)
+    await site.backup("first", server="web")
+    assert asked
+    assert all(wanted == [server(site, "web").host_id] for wanted in asked)
 
 
 @full_size_only

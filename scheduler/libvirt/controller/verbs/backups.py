@@ -64,6 +64,12 @@ class Backups:
         wanted = tuple(WantedSnapshot(disk.sr, *each) for disk, each in zip(disks, snapshots, strict=True))
         return await self._hosts.call(self._hosts.host_of_disk(disks[0]), SnapshotTogether(wanted, freeze))
 
+    async def refresh(self, server_ids: Iterable[str], disk_ids: Iterable[str]) -> None:
+        for server_id in server_ids:
+            await self._hosts.find_vm(server_id)
+        for disk_id in disk_ids:
+            await self._hosts.find_disk(disk_id)
+
     async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
         snapshot = await self._hosts.disk(newer)
         host = self._hosts.host_of_disk(snapshot)
