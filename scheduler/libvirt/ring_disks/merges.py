@@ -28,7 +28,7 @@ from scheduler.drivers.hypervisor import TryAgain
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import Layout, data_file
 from scheduler.libvirt.ring_disks.messages import EXTENTS
-from scheduler.libvirt.ring_disks.pace import Turn, unthrottled
+from scheduler.libvirt.ring_disks.pace import Turn, hurried
 from scheduler.libvirt.ring_disks.spans import Buffer, Span, Spans, data_runs, overlaps
 from scheduler.libvirt.ring_disks.volume import Map, Volume
 
@@ -39,7 +39,7 @@ _SPARSE_SHARE = 4
 _SPARSE_PAGES_MAX = 64
 """So many sparse pages are copied in one step, unless they have a page's worth of data before."""
 _URGENT_PAGES_MAX = 64
-"""A top layer with less data than so many pages is merged at full speed: its guest's first writes wait for syncs."""
+"""A top layer with less data than so many pages is merged outside the host's pace: its guest's first writes wait for syncs."""
 _WAITING_IN_ORDER_MAX = 4
 """With more merges waiting, the smallest goes first. Otherwise a long one would let a layer for each backup pile up."""
 _SCAN_BYTES = 1 << 30
@@ -164,7 +164,7 @@ class DownwardMerge(Merge):
         held = volume.maps[self._upper]
         held_bytes = sum(bits.bit_count() for bits in held.values()) * SECTOR_BYTES
         if volume.layout.is_leaf(self._upper) and held_bytes < _URGENT_PAGES_MAX * self._page_bytes:
-            turn = unthrottled
+            turn = hurried
         pages = deque(sorted(held))
         copied: list[int] = []
         copied_bytes = 0

@@ -13,6 +13,7 @@ Turn: TypeAlias = Callable[[int], AbstractAsyncContextManager[None]]
 
 REST_FACTOR: Final = 4.0
 """While guests are busy, background work rests this many times as long as it has worked."""
+_HURRIED_REST_FACTOR: Final = 2.0
 _REST_S_MAX: Final = 1.0
 
 
@@ -20,6 +21,14 @@ _REST_S_MAX: Final = 1.0
 async def unthrottled(size_bytes: int) -> AsyncIterator[None]:
     """Let a step run at once. It is the `Turn` of a repair that a guest waits for."""
     yield
+
+
+@asynccontextmanager
+async def hurried(size_bytes: int) -> AsyncIterator[None]:
+    """Let a step run at once, and rest briefly after it, so that the guest catches up with what the step has held back."""
+    began_s = trio.current_time()
+    yield
+    await trio.sleep(min((trio.current_time() - began_s) * _HURRIED_REST_FACTOR, _REST_S_MAX))
 
 
 class Pace:
