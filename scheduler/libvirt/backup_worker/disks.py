@@ -6,6 +6,7 @@ import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from typing import Final, TypeVar
 
 import trio
@@ -24,6 +25,8 @@ T = TypeVar("T")
 RECONNECT_S: Final = 10.0
 """How long a read waits for a disk service that restarts. QEMU waits as long."""
 _RETRY_S: Final = 0.2
+_RING_READ_BYTES: Final = 256 << 10
+"""The guest's requests wait while the disk service decrypts a read. That takes about 1 ms for this size."""
 _DESCRIPTOR: Final = struct.Struct("i")
 
 
@@ -35,6 +38,7 @@ async def connect(export: Export | None, channel: Channel, where: str) -> NbdCli
         else:
             with unix_name(export.socket) as path:
                 stream = await trio.open_unix_socket(path)
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BLOCK_BYTES)  # a write then takes one turn of the loop
     except OSError as error:
         raise Unreachable(f"{where}: {error.strerror}") from error
     client = NbdClient(stream, where)
@@ -85,7 +89,13 @@ class ReadDisk:
             await trio.sleep(_RETRY_S)
 
     async def _read(self, offset: int, length: int) -> bytes:
-        return await self._ask(lambda client: client.read(offset, length))
+        end = offset + length
+        piece_bytes = length if self._export is None else _RING_READ_BYTES
+        pieces = [
+            await self._ask(partial(NbdClient.read, offset=start, length=min(piece_bytes, end - start)))
+            for start in range(offset, end, piece_bytes)
+        ]
+        return b"".join(pieces)
 
     async def _allocated(self, first: int = 0, end: int | None = None) -> Sequence[int]:
         return await self._ask(lambda client: allocated_blocks(client, first, end))

@@ -40,7 +40,7 @@ from scheduler.libvirt.calls.backup_data import (
 )
 from scheduler.libvirt.calls.ring import Export
 from scheduler.libvirt.model import Disk
-from scheduler.libvirt.wire import Call
+from scheduler.libvirt.wire import Call, first_error
 
 A = TypeVar("A")
 
@@ -62,8 +62,12 @@ async def restore_disk(host: Host, call: RestoreDisk, channel: Channel) -> Disk:
         if image.export is not None:
             await host.backup_worker.call(WriteBlocks(call.origin, image.export), progress)
             return
-        async with qemu.served(image, writable=True) as server:
-            await host.backup_worker.call(WriteBlocks(call.origin, None), progress, partial(_hand_over, server))
+        with first_error():
+            async with qemu.served(image, writable=True) as server, trio.open_nursery() as nursery:
+                if image.file is not None:
+                    nursery.start_soon(qemu.write_back, image.file)
+                await host.backup_worker.call(WriteBlocks(call.origin, None), progress, partial(_hand_over, server))
+                nursery.cancel_scope.cancel()
 
     await host.backup_worker.require_running()
     made = await make_disk(host, call.make, channel, Fetched(call.size_bytes, write))

@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 from xml.etree.ElementTree import Element
 
@@ -55,6 +56,8 @@ class QemuImage:
     arguments: tuple[str, ...] = ()
     export: Export | None = None
     """Where an NBD client reaches the disk without QEMU, if it can."""
+    file: Path | None = None
+    """The file that takes its writes, if it is one."""
 
 
 class Storage(Protocol):

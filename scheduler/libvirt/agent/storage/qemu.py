@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,13 +18,14 @@ from scheduler.libvirt.agent.storage.base import QemuImage
 
 OPEN_S_MAX: Final = 120.0
 CLOSE_S_MAX: Final = 30.0
+_WRITE_BACK_S: Final = 0.2
 _ACTIVATED: Final = 'LISTEN_FDS=1 LISTEN_PID=$$ exec qemu-nbd "$@" 3<&0 </dev/null'
 """Socket activation: the server takes a listening socket that already has its one client."""
 
 
 def qcow2(path: Path) -> QemuImage:
     """One of our qcow2 files. Its header gives the format of its backing file."""
-    return QemuImage(f"driver=qcow2,file.driver=file,file.filename={str(path).replace(',', ',,')}")
+    return QemuImage(f"driver=qcow2,file.driver=file,file.filename={str(path).replace(',', ',,')}", file=path)
 
 
 async def img(*arguments: str | Path) -> bytes:
@@ -79,6 +81,21 @@ async def served(image: QemuImage, *options: str, writable: bool = False) -> Asy
                 yield stream
             finally:
                 await _end(stream, process)
+
+
+async def write_back(file: Path) -> None:
+    """Keep sending what is written to a file on to its drive. Runs until cancelled.
+
+    QEMU syncs a qcow2 file for each 512 MiB that it allocates, and its client would wait for all of that at once.
+    """
+
+    def start_writing() -> None:
+        with suppress(OSError), file.open("rb") as opened:  # QEMU's own sync reports an error
+            os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    while True:
+        await trio.sleep(_WRITE_BACK_S)
+        await trio.to_thread.run_sync(start_writing, abandon_on_cancel=True)
 
 
 async def _greets(stream: trio.SocketStream) -> bool:
