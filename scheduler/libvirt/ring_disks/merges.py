@@ -39,7 +39,7 @@ _SPARSE_SHARE = 4
 _SPARSE_PAGES_MAX = 64
 """So many sparse pages are copied in one step, unless they have a page's worth of data before."""
 _URGENT_PAGES_MAX = 64
-"""A top layer with less data than so many pages is merged outside the host's pace: its guest's first writes wait for syncs."""
+"""A top layer with less data than so many pages is merged in a hurry: its guest's first writes wait for syncs."""
 _WAITING_IN_ORDER_MAX = 4
 """With more merges waiting, the smallest goes first. Otherwise a long one would let a layer for each backup pile up."""
 _SCAN_BYTES = 1 << 30
