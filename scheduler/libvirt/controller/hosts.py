@@ -729,8 +729,10 @@ class Hosts:
             return None
         if (known := self.view.disks.get(disk_id)) is not None:
             live = [host for host in self.view.reach[known.sr] if self.view.is_live(host)]
-            found = (await self.refresh([known.holder] if known.holder in live else live[-1:])).disks.get(disk_id)
-            if live and found is not None and found.sr == known.sr:
+            asked = [known.holder] if known.holder in live else live[-1:]
+            view = await self.refresh(asked)
+            found = view.disks.get(disk_id)
+            if any(map(view.is_live, asked)) and found is not None and found.sr == known.sr:
                 return found
         return (await self.refresh_all()).disks.get(disk_id)
 

@@ -98,6 +98,18 @@ async def test_a_lister_that_hangs_delays_a_call_by_a_moment(site, autojump_cloc
     assert ("new" in hosts.view.disks, round(trio.current_time() - began_s)) == (True, NEXT_LISTER_S)
 
 
+async def test_a_disk_is_looked_up_elsewhere_if_the_host_that_is_asked_fails(site, autojump_clock):
+    """The last view would pass for a fresh one."""
+    site.disks["free"] = disk("free", 5, 6, 7)
+    hosts = site.controller()
+    await hosts.refresh()
+    site.readers()
+    await hosts.find_disk("free")
+    site.silent.add(site.readers()[0])
+    site.disks["free"] = replace(site.disks["free"], uuid="made anew")
+    assert (await hosts.find_disk("free")).uuid == "made anew"
+
+
 async def test_other_hosts_take_the_place_of_silent_listers(site, autojump_clock):
     """The disks of the silent hosts stay, and their lists are dropped."""
     hosts = site.controller()
