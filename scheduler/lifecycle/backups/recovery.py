@@ -22,7 +22,6 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
-from itertools import repeat
 from typing import Final
 
 import trio
@@ -232,11 +231,18 @@ async def _block_locks(job: Job, repository: Repository, digests: set[bytes]) ->
     records = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=repository.source_id))
     locked = [each for each in records if each.blocks_locked_until_s > job.tools.now_s()]
     found: dict[bytes, float] = {}
-    for other in sorted(locked, key=lambda each: each.blocks_locked_until_s):  # so that the longest lock wins
+    merging = trio.CapacityLimiter(1)
+
+    def merge(manifest: Manifest, until_s: float) -> None:
+        for digest in _shared(manifest, digests):
+            found[digest] = max(found.get(digest, 0.0), until_s)
+
+    async def add_locks(other: BackupRecord) -> None:
         with suppress(Damaged, MissingKey):
             manifest = await repository.read_manifest(other.id)
-            ends_s = zip(_shared(manifest, digests), repeat(other.blocks_locked_until_s))
-            await trio.to_thread.run_sync(found.update, ends_s)
+            await trio.to_thread.run_sync(merge, manifest, other.blocks_locked_until_s, limiter=merging)
+
+    await for_each(add_locks, locked)
     return found
 
 
