@@ -9,7 +9,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.backups.policy import DAY_S
+from scheduler.backups.policy import DAY_S, is_future
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import Source, check_lock, has_disks
 from scheduler.records import store
@@ -105,17 +105,18 @@ def check_schedule(schedule: ScheduleRecord) -> None:
     check_lock(schedule.lock_s)
 
 
-def covered_since(source: Source, covering: Iterable[ScheduleRecord]) -> dict[str, float]:
+def covered_since(source: Source, covering: Iterable[ScheduleRecord], now_s: float) -> dict[str, float]:
     """Return, by each schedule's id, a time by which it had begun to cover the source. Empty if that has no disks.
 
     The true time is not stored, and may be earlier: any change of a schedule may have added the source, and any change of
-    a server its tag.
+    a server its tag. A time in the future, from a wrong clock, does not count.
     """
     found = {}
     for schedule in covering if has_disks(source) else ():
         is_named = source.id in schedule.servers or source.id in schedule.volumes
         tagged_s = 0.0 if is_named else source.updated_s
-        found[schedule.id] = max(schedule.changed_s, source.created_s, tagged_s)
+        times_s = (0.0, schedule.changed_s, source.created_s, tagged_s)
+        found[schedule.id] = max(each for each in times_s if not is_future(each, now_s))
     return found
 
 

@@ -193,7 +193,7 @@ def _covered_since(
     facts: CloudFacts, source: ServerRecord | VolumeRecord, covering: Sequence[ScheduleRecord]
 ) -> Mapping[str, float]:
     """Return `covered_since`. The parts of database instances have backups of their own, whatever their tags."""
-    return {} if source.id in facts.other.parts else covered_since(source, covering)
+    return {} if source.id in facts.other.parts else covered_since(source, covering, facts.now_s)
 
 
 def _quota_problem(facts: CloudFacts, source: ServerRecord | VolumeRecord, covering: Sequence[ScheduleRecord]) -> str:

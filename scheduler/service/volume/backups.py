@@ -274,7 +274,7 @@ def _protection(
         backup=newest.name if newest else "",
         age_s=max(0.0, now_s - newest.created_s) if newest else None,
         tested_s=max((each.tested_s for each in backups if not each.test_fault), default=0.0),
-        problem=policy.problem(covering, backups, now_s, schedules.covered_since(source, covering)),
+        problem=policy.problem(covering, backups, now_s, schedules.covered_since(source, covering, now_s)),
     )
 
 

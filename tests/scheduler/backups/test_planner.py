@@ -258,6 +258,16 @@ async def test_a_first_backup_is_late_from_when_the_schedule_covers_its_source(a
         assert await problems(fleet) == [late, late]
 
 
+async def test_a_schedule_that_was_changed_under_a_wrong_clock_can_be_late(autojump_clock: MockClock) -> None:
+    async with Fleet(1, 1, backup_s=lambda server, is_first: 3600.0).running() as fleet:
+        await fleet.schedule()
+        with fleet.world.engine.begin() as connection:
+            (schedule,) = store.all_of(connection, ScheduleRecord)
+            store.change(connection, ScheduleRecord, schedule.id, changed_s=fleet.tools.now_s() + 400 * DAY_S)
+        await trio.sleep(130)
+        assert await problems(fleet) == ["schedule often is more than one interval behind with its first backup"]
+
+
 async def test_a_missing_first_backup_is_not_hidden_by_another_schedule(autojump_clock: MockClock) -> None:
     """The daily schedule has a good backup, which is newer than two minutes."""
     async with Fleet(1, 1, backup_s=lambda server, is_first: 2.0 if is_first else 3600.0).running() as fleet:
