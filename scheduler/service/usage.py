@@ -16,6 +16,7 @@ from scheduler.service.service import Context, handles
 async def show_usage(request: ShowUsage, context: Context) -> UsageHistory:
     end_s = min(request.end_s, context.tools.now_s())
     spans = await context.read(lambda c: spans_between(c, request.start_s, end_s, request.project))
+    spans = [span for span in spans if span.project]  # file readers and test restores count for nobody
     spans = [replace(span, memory_mib=guest_memory_mib(span.memory_mib, span.vcpus)) for span in spans]
     backups = await context.read(lambda c: counting.gib_hours(c, request.start_s, end_s, request.project))
     visible = {project: hours for project, hours in backups.items() if context.sees("usage", "", project)}

@@ -6,9 +6,10 @@ import itertools
 from unittest.mock import patch
 
 import pytest
-from sqlalchemy import delete
+from sqlalchemy import delete, insert
 
 from scheduler.backups.policy import DAY_S
+from scheduler.claims.history import SPANS
 from scheduler.lifecycle.backups import counting, usage
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.records import store
@@ -131,6 +132,17 @@ async def test_backups_are_in_the_usage_report(site: Site) -> None:
     report = await site.ask(projects.ShowUsage(start_s, start_s + 7200))
     assert report.totals() == {"shop": {"backup_gib_hours": pytest.approx(6)}}
     assert (await site.ask(projects.ShowUsage(start_s, start_s + 7200, "demo"))).totals() == {}
+
+
+@pytest.mark.slow
+async def test_a_claim_without_a_project_is_not_in_the_usage_report(site: Site) -> None:
+    """File readers and test restores have such claims."""
+    now_s = site.tools.now_s()
+    with site.engine.begin() as connection:
+        for project in ("", "shop"):
+            span = {"owner": f"of-{project}", "project": project, "vcpus": 1, "memory_mib": 1024, "disk_bytes": 0}
+            connection.execute(insert(SPANS).values(**span, start_s=now_s - 3600))
+    assert (await site.ask(projects.ShowUsage(0, now_s))).totals().keys() == {"shop"}
 
 
 def test_a_sample_holds_until_the_next() -> None:
