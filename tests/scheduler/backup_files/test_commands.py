@@ -11,10 +11,12 @@ import pytest
 
 from ringstead.cli import cli
 from ringstead.commands.cloud.client import Controller
+from ringstead.commands.cloud.volume.backup_files import _print_file_systems
+from ringstead.commands.cloud.volume.backup_list import amount_text
 from ringstead.errors import RingsteadError
 from ringstead.services.controller import wire
 from scheduler.backup_files.guest import files
-from scheduler.backup_files.model import Reply
+from scheduler.backup_files.model import FileSystem, Reply
 from scheduler.records.volume.backups import BackupRecord, BackupState, SourceKind
 from scheduler.requests.backup_files import ReadBackupFiles
 from scheduler.requests.backups import ShowBackup
@@ -70,6 +72,21 @@ def test_a_listing_is_whole_and_printable() -> None:
     assert (listed["entries"][1]["size_bytes"], listed["fetched_bytes"]) == (7, 7)
 
 
+def test_a_logical_volume_that_cannot_be_read_says_why(capsys: pytest.CaptureFixture[str]) -> None:
+    """A partition without a file system, such as GRUB's, needs no note."""
+    found = [
+        FileSystem("disk1-part1", "", "", 1 << 20, 1, "it has no known file system"),
+        FileSystem("lvm-vg-data", "", "", 1 << 30, 0, "a part of it is missing"),
+    ]
+    _print_file_systems(found, ["root"])
+    assert capsys.readouterr().err == "note: /lvm-vg-data: a part of it is missing\n"
+
+
+def test_small_amounts_have_a_unit() -> None:
+    """Most backups of a frequent schedule add less than 1 MiB."""
+    assert [amount_text(each) for each in (None, 0, 900, 285_819, 46 << 20)] == ["", "0", "900", "279K", "46M"]
+
+
 def test_nothing_is_overwritten_unasked() -> None:
     """`--force` replaces a file or a link, never what the link leads to, and never a folder."""
     assert backup("get", "/etc/hosts").out == "saved /etc/hosts as hosts: 1 file, 7 B\n"
@@ -91,6 +108,7 @@ def test_nothing_is_overwritten_unasked() -> None:
         (["/broken"], "a block is damaged"),
         (["/etc/pipe"], "/etc/pipe: it is a device, a pipe or a socket"),
         (["/etc", "no/such/folder"], "no/such/folder was not saved: No such file or directory"),
+        (["/etc/hosts", "new/"], "there is no folder new; create it"),
         (["/etc", "-", "--json"], "both need standard output"),
     ],
 )

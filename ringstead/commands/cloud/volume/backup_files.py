@@ -100,7 +100,9 @@ def _print_file_systems(found: Sequence[FileSystem], disk_names: Sequence[str]) 
     }
     print_items(found, columns, right=["SIZE"])
     for each in found:
-        if each.problem and each.kind not in ("", "swap"):
+        is_logical_volume = not each.disk_number
+        is_without_files = each.kind == "swap" or not (each.kind or is_logical_volume)
+        if each.problem and not is_without_files:
             click.echo(f"note: /{each.name}: {each.problem}", err=True)
 
 
@@ -155,6 +157,8 @@ def get(session: Session, name: str, path: str, target: str, force: bool, projec
 
     if target == "-" and session.as_json:
         raise UsageError("--json and the TARGET - both need standard output; leave one out")
+    if target.endswith("/") and not os.path.isdir(target):
+        raise RingsteadError(f"there is no folder {_shown(Path(target))}; create it, or leave out the last slash")
     path = printable(path)
     try:
         with Progress(quiet=session.as_json) as progress:

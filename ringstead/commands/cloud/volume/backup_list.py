@@ -32,9 +32,11 @@ PAGE_COUNT: Final = 5000
 SOURCES_NAMED_MAX: Final = 5
 
 
-def stored_text(stored_bytes: int | None) -> str:
-    """Return what backups take in the store, or nothing while that is not known."""
-    return "" if stored_bytes is None else short_size_text(stored_bytes)
+def amount_text(size_bytes: int | None) -> str:
+    """Return what backups have read or stored, such as `279K` or `46M`; nothing while that is not known."""
+    if size_bytes is None:
+        return ""
+    return f"{size_bytes / 1024:.0f}K" if 1 << 10 <= size_bytes < 1 << 20 else short_size_text(size_bytes)
 
 
 _COLUMNS: ColumnsOf[BackupJson] = {
@@ -43,8 +45,8 @@ _COLUMNS: ColumnsOf[BackupJson] = {
     "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
     "STATE": lambda each: each["state"],
     "CREATED": lambda each: when_text(each["created_s"]),
-    "READ": lambda each: short_size_text(each["read_bytes"]),
-    "ADDED": lambda each: short_size_text(each["stored_bytes"]),
+    "READ": lambda each: amount_text(each["read_bytes"]),
+    "ADDED": lambda each: amount_text(each["stored_bytes"]),
     "LOCKED UNTIL": lambda each: when_text(each["locked_until_s"]) if each["locked_until_s"] else "",
 }
 _SOURCE_COLUMNS: ColumnsOf[BackupSourceJson] = {
@@ -53,7 +55,7 @@ _SOURCE_COLUMNS: ColumnsOf[BackupSourceJson] = {
     "BACKUPS": lambda each: f"{each['count']:,}",
     "OLDEST": lambda each: when_text(each["oldest_s"]),
     "NEWEST": lambda each: when_text(each["newest_s"]),
-    "IN STORE": lambda each: stored_text(each["stored_bytes"]),
+    "IN STORE": lambda each: amount_text(each["stored_bytes"]),
 }
 
 
@@ -136,10 +138,10 @@ def _note_sizes(sources: Sequence[BackupSourceJson]) -> None:
         _note_total(sources, "; --by-source has the size for each server and volume")
         return
     for each in sources:
-        if size := stored_text(each["stored_bytes"]):
+        if size := amount_text(each["stored_bytes"]):
             click.echo(f"note: the backups of {each['kind']} {each['name']} take {size} in the store", err=True)
 
 
 def _note_total(sources: Sequence[BackupSourceJson], advice: str) -> None:
     total_bytes = sum(each["stored_bytes"] or 0 for each in sources)
-    click.echo(f"note: all these backups take {short_size_text(total_bytes)} in the store{advice}", err=True)
+    click.echo(f"note: all these backups take {amount_text(total_bytes)} in the store{advice}", err=True)

@@ -151,6 +151,10 @@ def compare(
 
     async def run(sites: Sites) -> int:
         source = await _container(sites)
+        if not source.links:
+            raise UsageError(
+                "the backups are not replicated; `ringstead backup replicate --to REMOTE/BUCKET` starts that"
+            )
         if repair:
             await BackupEncryption(sites.store).store_copies()
         if objects or repair:

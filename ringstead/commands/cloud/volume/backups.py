@@ -16,7 +16,7 @@ from ringstead.commands.cloud.resources import Pairs, delete_command, list_comma
 from ringstead.commands.cloud.session import Session, owner_command, pass_session, task_command
 from ringstead.commands.cloud.volume.backup_encrypt import encrypt
 from ringstead.commands.cloud.volume.backup_files import files, files_image, get
-from ringstead.commands.cloud.volume.backup_list import list_, stored_text
+from ringstead.commands.cloud.volume.backup_list import amount_text, list_
 from ringstead.commands.cloud.volume.backup_recover import recover
 from ringstead.commands.cloud.volume.backup_replicate import compare, replicate
 from ringstead.commands.cloud.when import Duration, when_text
@@ -122,7 +122,7 @@ def _encryption(session: Session, found: BackupJson) -> dict[str, bool | None]:
 def show(found: BackupJson) -> Pairs:
     """Show a backup."""
     disks = [f"{each['name']} ({short_size_text(each['size_bytes'])})" for each in found["contents"]]
-    read = short_size_text(found["read_bytes"])
+    read = amount_text(found["read_bytes"])
     if found["increments"]:
         read += ", changed blocks only"
     test = ""
@@ -138,7 +138,7 @@ def show(found: BackupJson) -> Pairs:
         ("of", f"{found['source_kind']} {found['source_name']}"),
         ("disks", ", ".join(disks)),
         ("read", read),
-        ("added", short_size_text(found["stored_bytes"])),
+        ("added", amount_text(found["stored_bytes"])),
         ("created", when_text(found["created_s"])),
         ("verified", _when(found["verified_s"])),
         ("test restore", test),
@@ -171,7 +171,7 @@ def status(session: Session, age_s_max: int | None, project: str | None) -> None
         "NEWEST VERIFIED": lambda each: each["backup"] or "none",
         "AGE": lambda each: "" if each["age_s"] is None else compact_duration(each["age_s"]),
         "RESTORE TESTED": lambda each: _when(each["tested_s"]),
-        "IN STORE": lambda each: stored_text(each.get("stored_bytes")),
+        "IN STORE": lambda each: amount_text(each.get("stored_bytes")),
         "PROBLEM": lambda each: each["problem"],
     }
     show_list(rows, columns, right=["AGE", "IN STORE"], as_json=session.as_json)
