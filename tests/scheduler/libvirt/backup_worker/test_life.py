@@ -23,6 +23,7 @@ from ringstead.settings.config import COMMAND_WRITER_FIRST, ComputeConfig
 from ringstead.settings.config_file import load, load_any
 from scheduler.backups.manifest import Damaged
 from scheduler.drivers.hypervisor import Refused, TryAgain
+from scheduler.libvirt import wire
 from scheduler.libvirt.agent import backup_worker
 from scheduler.libvirt.agent.backup_worker import BackupWorker
 from scheduler.libvirt.agent.settings import WorkerCommand
@@ -77,6 +78,8 @@ async def test_a_worker_starts_on_demand_and_again_after_a_kill(
         return is_answered
 
     monkeypatch.setattr(backup_worker, "_answers_ping", note_answer)
+    # On a busy machine a start takes longer than a caller waits. The disk service then calls again.
+    monkeypatch.setattr(wire, "CONNECT_S", backup_worker.START_S_MAX)
     cluster = TestCluster(tmp_path / "data", "--zones", "1", "--workers", "1").start()
     try:
         async with launcher(host_config(cluster.data, tmp_path)) as (worker, caller):
