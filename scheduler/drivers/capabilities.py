@@ -105,7 +105,7 @@ class InstantVerbs(Protocol):
     async def refresh(self, server_ids: Iterable[str], disk_ids: Iterable[str]) -> None:
         """Read anew the hosts of these servers and disks, so that the next inventory is fresh for them.
 
-        It is also fresh for the servers' disks. Unlike a fresh inventory, this costs the same in a pool of any size.
+        It is also fresh for the servers' disks. Other hosts' reports are read only if that does not find them.
         """
         ...
 
