@@ -16,6 +16,8 @@ from dataclasses import fields, is_dataclass
 from functools import cache
 from typing import Any, Final
 
+import trio
+
 from scheduler.errors import ErrorKind, ServiceError
 from scheduler.records.applications.stack_source import StackSource
 from scheduler.requests.base import Request
@@ -28,17 +30,21 @@ ALL_ITEMS_MAX: Final = 20_000
 """In all lists and maps together."""
 CHARACTERS_MAX: Final = 2 << 20
 """In all texts together. An API's body has half as many, and a text may be copied into two fields."""
+_VALUES_PER_TURN: Final = 5000
 _BOUNDED_ELSEWHERE: Final = (StackSource, CheckRoom, CheckWiring)
 """The limits of a stack apply to its source, and to the room and the networks that it needs."""
 _TEXTS: Final = (str, bytes)
 """A constant, because `str | bytes` would build a new union for each of up to 100,000 values."""
 
 
-def check_limits(request: Request[Any]) -> None:
-    """Raise ServiceError if the request is beyond a limit. The check itself stops there."""
-    item_count = character_count = 0
+async def check_limits(request: Request[Any]) -> None:
+    """Raise ServiceError if the request is beyond a limit. The check stops there, and lets other tasks run meanwhile."""
+    item_count = character_count = value_count = 0
     waiting: list[tuple[str, Any]] = [("the request", request)]
     while waiting:
+        value_count += 1
+        if value_count % _VALUES_PER_TURN == 0:
+            await trio.lowlevel.checkpoint()
         name, value = waiting.pop()
         kind: type = type(value)
         if isinstance(value, _TEXTS):

@@ -304,7 +304,7 @@ class CloudService:
         resource = request.resource
         context.require(resource.kind, resource.name, resource.project)
         if not caller.admin:
-            check_limits(request)
+            await check_limits(request)
         # The parts of a database instance are built, replaced and repaired by the controller.
         is_free = request.is_read or caller.database_id or not size_guard.is_bounded(request.action)
         try:

@@ -296,6 +296,6 @@ async def test_every_request_of_a_project_has_limits(request_, limit):
     assert refused.value.kind is ErrorKind.INVALID
 
 
-def test_a_list_may_ask_for_any_number_of_records():
+async def test_a_list_may_ask_for_any_number_of_records():
     """The APIs find those ids themselves."""
-    check_limits(ListNetworks(keys=(("id", "a"),) * 50_000))
+    await check_limits(ListNetworks(keys=(("id", "a"),) * 50_000))

@@ -11,7 +11,9 @@ from dataclasses import fields, replace
 from functools import cache, partial
 from typing import Any, Final, cast
 
-from ringstead.api.core.fields import Fields
+import trio
+
+from ringstead.api.core.fields import Fields, read_each
 from ringstead.api.network.collection import given_text
 from scheduler.answers.neutron import OWNER
 from scheduler.answers.octavia import (
@@ -103,14 +105,15 @@ def listener_settings(body: Fields, *more: str) -> ListenerSettings:
     )
 
 
-def new_listener(body: Fields, *more: str) -> NewListener:
+async def new_listener(body: Fields, *more: str) -> NewListener:
     """A `default_pool` that has only a name refers to another pool of the request."""
     settings = listener_settings(body, "protocol", "protocol_port", "default_pool", *OWNER, *more)
     pool, inner = None, body.part("default_pool", required=False)
     if inner.values.keys() == {"name"}:
         settings = replace(settings, member_pool=inner.text("name"))
     elif inner.values:
-        pool = new_pool(inner)
+        pool = await new_pool(inner)
+    await trio.lowlevel.checkpoint()  # a request may have thousands
     return NewListener(_port(body), _word(body, "protocol"), pool, settings)
 
 
@@ -123,11 +126,13 @@ def pool_settings(body: Fields, *more: str) -> PoolSettings:
     return replace(settings, persistence=inner.text("type", ""), cookie=inner.text("cookie_name", ""))
 
 
-def new_pool(body: Fields, *more: str) -> NewPool:
+async def new_pool(body: Fields, *more: str) -> NewPool:
     """A new pool with its members and monitor."""
     settings = pool_settings(body, "protocol", "members", "healthmonitor", *OWNER, *more)
     _word(body, "lb_algorithm")
-    members, monitor = tuple(map(new_member, body.parts("members"))), body.part("healthmonitor", required=False)
+    members = await read_each(new_member, body.parts("members"))
+    monitor = body.part("healthmonitor", required=False)
+    await trio.lowlevel.checkpoint()  # a request may have thousands
     return NewPool(_word(body, "protocol"), members, new_monitor(monitor) if monitor.values else None, settings)
 
 

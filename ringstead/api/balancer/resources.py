@@ -10,13 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
-import trio
-
 from ringstead.api.balancer import bodies
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import references
 from ringstead.api.core.errors import ApiError
-from ringstead.api.core.fields import Fields
+from ringstead.api.core.fields import Fields, read_each
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.network.collection import owner_of, scope
 from ringstead.api.network.lists import neutron_listing, selected
@@ -137,8 +135,8 @@ async def create_balancer(call: Call) -> Json:
         body.text("name", ""),
         owner_of(call, body),
         Vip(*(body.text(name, "") for name in vip)),
-        await _read_each(bodies.new_listener, body.parts("listeners")),
-        await _read_each(bodies.new_pool, body.parts("pools")),
+        tuple([await bodies.new_listener(each) for each in body.parts("listeners")]),
+        tuple([await bodies.new_pool(each) for each in body.parts("pools")]),
         body.texts("vip_sg_ids"),
         settings,
         body.text("provider", ""),
@@ -192,7 +190,7 @@ async def create_listener(call: Call) -> Json:
     """The request may include the listener's pool."""
     body = await call.body("listener")
     found = await BALANCERS.find(call, body.text("loadbalancer_id"))
-    wanted = bodies.new_listener(body, "loadbalancer_id")
+    wanted = await bodies.new_listener(body, "loadbalancer_id")
     return await LISTENERS.answer(call, await _ask(call, balancers.AddListener(*found.key, wanted)))
 
 
@@ -236,7 +234,8 @@ async def _pool_owner(call: Call, body: Fields) -> Found[ListenerRecord] | Found
 async def create_pool(call: Call) -> Json:
     """Create a pool. It may bring its members and monitor."""
     body = await call.body("pool")
-    found, wanted = await _pool_owner(call, body), bodies.new_pool(body, "listener_id", "loadbalancer_id")
+    found = await _pool_owner(call, body)
+    wanted = await bodies.new_pool(body, "listener_id", "loadbalancer_id")
     add = balancers.AddMemberPool(*found.key, wanted, body.text("listener_id", ""))
     return await POOLS.answer(call, await _ask(call, add))
 
@@ -280,7 +279,8 @@ async def set_members(call: Call) -> None:
     found, body = await POOLS.find(call), await call.body()
     if body.values.get("members") is None:  # it would remove all
         raise body.wrong("members", "is required")
-    wanted, additive = tuple(map(bodies.new_member, body.parts("members"))), call.query.flag("additive_only", False)
+    wanted = await read_each(bodies.new_member, body.parts("members"))
+    additive = call.query.flag("additive_only", False)
     await _ask(call, balancers.SetMembers(*found.key, wanted, found.record.id, additive))
 
 
@@ -324,12 +324,3 @@ async def update_monitor(call: Call) -> Json:
 async def delete_monitor(call: Call) -> None:
     found = await MONITORS.find(call)
     await call.ask(balancers.RemoveMonitor(*found.key, found.record.pool_id))
-
-
-async def _read_each(read: Callable[[Fields], A], parts: list[Fields]) -> tuple[A, ...]:
-    """Read listeners or pools. Each may have thousands of members, so other tasks run between them."""
-    found = []
-    for part in parts:
-        found.append(read(part))
-        await trio.lowlevel.checkpoint()
-    return tuple(found)

@@ -8,10 +8,14 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+import trio
 
 from ringstead.api.core.errors import ApiError
+
+T = TypeVar("T")
 
 TEXT_CHARS_MAX: Final = 255
 ITEMS_MAX: Final = 2000
@@ -112,3 +116,12 @@ class Fields:
         if not isinstance(value, str) or len(value) > chars_max or "\x00" in value:
             raise self.wrong(name, f"must be text of at most {chars_max} characters, without NUL")
         return value
+
+
+async def read_each(read: Callable[[Fields], T], parts: Iterable[Fields]) -> tuple[T, ...]:
+    """Read the objects of a list. There may be thousands, so other tasks run between them."""
+    found = []
+    for part in parts:
+        found.append(read(part))
+        await trio.lowlevel.checkpoint()
+    return tuple(found)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from ringstead.api.core.call import Call, Json
-from ringstead.api.core.fields import Fields
+from ringstead.api.core.fields import Fields, read_each
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     BY_NAME,
@@ -45,7 +47,7 @@ routes = NETWORKS.routes()
 async def create_network(call: Call) -> Json:
     """Create one network, or several: all or none. Answered when the pools have them."""
     parts, is_bulk = await NETWORKS.bodies(call)
-    requests = [_new_network(call, each) for each in parts]
+    requests = await read_each(partial(_new_network, call), parts)
     is_vxlan = any(each.values.get(TYPE) == "vxlan" for each in parts)
     async with released_status(
         call, is_vxlan, *(each.text("qos_policy_id", "") or each.integer("mtu", 0) for each in parts)
@@ -58,7 +60,7 @@ async def create_network(call: Call) -> Json:
 
 
 async def _create_together(
-    call: Call, requests: list[networks.CreateProjectNetwork | networks.CreateNetwork]
+    call: Call, requests: Sequence[networks.CreateProjectNetwork | networks.CreateNetwork]
 ) -> list[NetworkDetails]:
     """Create the networks with one request, and return them in the order of the requests."""
     provided = tuple(each for each in requests if isinstance(each, networks.CreateNetwork))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from old_imports import renamed_in
 from ringstead.api.core.call import Call, Json
-from ringstead.api.core.fields import Fields
+from ringstead.api.core.fields import Fields, read_each
 from ringstead.api.core.routes import Rule
 from ringstead.api.network.collection import (
     NOTES,
@@ -101,7 +102,7 @@ def _pairs(body: Fields) -> tuple[WantedPair, ...] | None:
 async def create_port(call: Call) -> Json:
     """Create one port, or several: all or none. Compute attaches a port to a server."""
     parts, is_bulk = await PORTS.bodies(call)
-    requests = tuple(_new_port(call, each) for each in parts)
+    requests = await read_each(partial(_new_port, call), parts)
     async with (
         released_status(call, *(each.address_pairs or each.qos_policy for each in requests)),
         released_status(call, *(each.protected is False for each in requests), status=409),

@@ -9,6 +9,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
+import trio
+
 from scheduler.answers.networks import NetworkDetails, SubnetDetails
 from scheduler.errors import RequestError
 from scheduler.networks.operations import keeper, security_groups
@@ -57,9 +59,14 @@ def _ids(batch: Any) -> Chosen:
 @repeatable(NetworkRecord, created_network, several=_ids)
 async def create_networks(request: CreateNetworks, context: Context) -> tuple[NetworkDetails, ...]:
     _admit(context, [*request.provided, *request.allocated])
-    provided = [await prepare_network(each, context) for each in request.provided]
-    allocated = [await prepare_project_network(each, context) for each in request.allocated]
-    return await _together(context, provided + allocated)
+    steps = []
+    for provided in request.provided:
+        steps.append(await prepare_network(provided, context))
+        await trio.lowlevel.checkpoint()  # each looks at all hosts
+    for allocated in request.allocated:
+        steps.append(await prepare_project_network(allocated, context))
+        await trio.lowlevel.checkpoint()
+    return await _together(context, steps)
 
 
 @handles(CreateSubnets)

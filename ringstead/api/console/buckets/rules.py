@@ -14,6 +14,7 @@ from urllib.parse import quote_plus, unquote_plus
 from xml.etree.ElementTree import Element, tostring
 
 from proxy.access.actions import Action
+from proxy.s3.settings import CORS_BYTES_MAX
 from proxy.s3.xml import document, element
 from proxy.store.bucket_settings.cors import S3_METHODS
 from proxy.store.events.rules import target_of
@@ -244,7 +245,10 @@ async def save_cors_rule(visit: Visit) -> Done:
         raise Refused("Choose at least one method.", field="AllowedMethod")
     content = _given(visit, "ID", "MaxAgeSeconds")
     for tag in ("AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"):
-        values = re.findall(r"[^\s,]+", " ".join(visit.all(tag)))
+        text = " ".join(visit.all(tag))
+        if len(text) > CORS_BYTES_MAX:
+            raise Refused(f"A bucket's CORS rules must fit into {CORS_BYTES_MAX >> 10} KiB. Enter less.", field=tag)
+        values = re.findall(r"[^\s,]+", text)
         content += "".join(element(tag, value.rstrip("/")) for value in values)  # no origin ends with a slash
     await _replace(visit, "cors", _within("CORSRule", content))
     return Done("Saved the CORS rule")
