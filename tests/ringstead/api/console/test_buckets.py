@@ -231,6 +231,8 @@ def test_settings_are_those_of_the_s3_api(owner, s3, bucket):
         "http://b.example",
     ]
     owner.do("/buckets/cors/remove", query, rule=re.search(r"rule=(\w+)", owner.page("/buckets/cors", query))[1])
+    refusal = owner.post("/buckets/cors/add", query, AllowedOrigin="a," * 20_000, AllowedMethod=["GET"]).json()
+    assert refusal == {"error": "A bucket's CORS rules must fit into 32 KiB. Enter less.", "field": "AllowedOrigin"}
     assert "No rules" in owner.page("/buckets/cors", query)
 
     owner.do("/buckets/tags", query, tags="cost = research")
