@@ -26,14 +26,14 @@ pytestmark = [
 
 HARDWARE = "--firmware uefi --tpm --storage ring"
 FOUND_IF_PLAIN = {
-    "disk": {"ring", "devices"},
-    "config drive": {"ring", "devices"},
-    "TPM": {"host's folder", "devices"},
-    "UEFI variable": {"host's folder", "devices"},
+    "disk": {"ring"},
+    "config drive": {"ring"},
+    "TPM": {"host's folder"},
+    "UEFI variable": {"host's folder"},
     "console": {"host's folder"},
     "object": {"devices"},
 }
-"""Where each text is without encryption. The devices have the server's backup."""
+"""Where each text is without encryption. The server's backup is on the devices, but a new cluster encrypts it."""
 
 
 def new_texts(site: CloudSite) -> dict[str, str]:
