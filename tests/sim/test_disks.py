@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import wraps
 
@@ -17,10 +18,11 @@ from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import data_file
 from scheduler.libvirt.ring_disks.writer import LOSS_PATIENCE_S
 from tests.sim.areas.disks import directories
+from tests.sim.areas.disks.calm import Calm
 from tests.sim.areas.disks.controller import Controller, Managed
 from tests.sim.areas.disks.hosts import Ring
 from tests.sim.areas.disks.run import small_limits
-from tests.sim.areas.disks.storage import ZEROS, failure
+from tests.sim.areas.disks.storage import RESERVE_BYTES, ZEROS, failure
 from tests.sim.world import World
 
 SECTORS = range(16)
@@ -364,3 +366,26 @@ async def test_a_catalog_from_an_earlier_one_equals_a_new_one(hosts: Ring, disk:
         hosts.hosts["c"].start()
         await trio.sleep(60.0)
         nursery.cancel_scope.cancel()
+
+
+@scripted
+async def test_a_conversion_without_room_does_not_hold_back_the_space_of_a_later_snapshot(
+    hosts: Ring, disk: Managed
+) -> None:
+    """The first snapshot's conversion needs room. Only the conversion of the deleted second one can free some."""
+    controller = Controller(hosts, 0.0)
+    calm = Calm(controller, 100.0)
+    await hosts.begin_checksums(0.0)
+    for _ in range(2):
+        await disk.snapshot(is_read=False)
+        await disk.guest.write(SECTORS)
+    await trio.sleep(10.0)
+
+    with ExitStack() as stack:
+        for host in hosts.hosts.values():
+            stack.enter_context(host.drive.filled(RESERVE_BYTES))
+        await controller.insist(ring.EncryptRingDisk(disk.disk.disk_id))
+        await trio.sleep(3.0)
+        await disk.delete_snapshot(1)
+        await calm.wait(lambda: "the conversion waits" * bool(hosts.current(disk.group)[0].layout.unconverted_count))
+    await disk.guest.read(SECTORS)

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -57,9 +57,27 @@ async def merge(volume: Volume, turn: Turn, report: Callable[[float], None]) -> 
     if volume.layout.key_number(upper) != volume.layout.key_number(lower):
         await volume.unlock()
     if volume.layout.merges_upwards(upper, lower):
-        await UpwardMerge(volume, upper, lower).run(turn, report)
+        await _merge_upwards(volume, merges, turn, report)
     else:
         await DownwardMerge(volume, upper, lower).run(turn)
+
+
+async def _merge_upwards(
+    volume: Volume, merges: list[tuple[int, int]], turn: Turn, report: Callable[[float], None]
+) -> None:
+    """Do the first of these merges upwards that has room. Raises TryAgain if none has.
+
+    Each frees what its upper layer hides, even on a full ring. So one without room must not keep the others waiting.
+    """
+    for upper, lower in merges:
+        with suppress(_NoRoom):
+            await UpwardMerge(volume, upper, lower).run(turn, report)
+            return
+    raise TryAgain("the ring is full, so the disk's encryption waits")
+
+
+class _NoRoom(Exception):
+    """A merge upwards has done all that it can on a full ring."""
 
 
 def _smallest_if_many(volume: Volume) -> tuple[int, int] | None:
@@ -268,20 +286,21 @@ class UpwardMerge(Merge):
     def __init__(self, volume: Volume, upper: int, lower: int) -> None:
         super().__init__(volume, upper, lower)
         self._checked: Layout | None = None
-        """The last layout in which this merge came first."""
+        """The last layout in which this merge was due."""
 
-    def _is_first(self) -> bool:
-        """Tell whether it is still the layout's first possible merge. It is asked for each page."""
+    def _is_due(self) -> bool:
+        """Tell whether it is still possible, and no merge downwards waits. It is asked for each page."""
         layout = self._volume.layout
-        if layout is not self._checked and layout.merges()[:1] == [(self._upper, self._lower)]:
+        pair = self._upper, self._lower
+        if layout is not self._checked and pair in layout.merges() and not layout.downward_merges():
             self._checked = layout
         return layout is self._checked and not self._volume.is_over
 
     async def run(self, turn: Turn, report: Callable[[float], None]) -> None:
-        """Merge, unless another merge comes first meanwhile. Raises TryAgain while the ring is full."""
+        """Merge, unless a merge downwards comes first meanwhile. Raises TryAgain, and _NoRoom."""
         volume = self._volume
         async with volume.lock:
-            if not self._is_first():
+            if not self._is_due():
                 return
             volume.mirrored = (0, 0)  # a merge downwards that has failed would go on writing
         size_bytes = max(entry.disk.size_bytes for entry in volume.layout.entries)
@@ -290,7 +309,7 @@ class UpwardMerge(Merge):
         furthest = 0
         async with aclosing(self._pages(size_bytes)) as pages:
             async for page in pages:
-                if not self._is_first():
+                if not self._is_due():
                     return
                 needs_room = bool(self._missing(page))
                 if needs_room and self._stream.is_full:  # go on, to free what the upper layer hides already
@@ -299,7 +318,7 @@ class UpwardMerge(Merge):
                 furthest = max(furthest, page * self._page_bytes)
                 report(min(1.0, furthest / size_bytes))
                 async with turn(self._page_bytes if needs_room else 0), volume.lock:
-                    if not self._is_first():
+                    if not self._is_due():
                         return
                     bits = await self._copy_page(page)
                     if bits is None:
@@ -310,12 +329,12 @@ class UpwardMerge(Merge):
                         await self._free_copied(copied)
                         copied = {}
         async with volume.lock:
-            if not self._is_first():
+            if not self._is_due():
                 return
             if copied:
                 await self._free_copied(copied)
             if lacks_room:
-                raise TryAgain("the ring is full, so the disk's encryption waits")
+                raise _NoRoom
             async with volume.quiesced():
                 await volume.commit(lambda layout: layout.merged_upwards(self._upper, self._lower))
 
@@ -337,17 +356,17 @@ class UpwardMerge(Merge):
         if self._lower in self._volume.maps:
             for page in sorted(self._volume.maps[self._lower]):
                 await trio.lowlevel.checkpoint()
-                if self._is_first() and self._missing(page):
+                if self._is_due() and self._missing(page):
                     yield page
             return
         async for page in self._pages_with_data(self._upper, size_bytes):
-            if self._is_first() and self._missing(page):
+            if self._is_due() and self._missing(page):
                 yield page
 
     async def _pages_with_data(self, layer: int, size_bytes: int) -> AsyncGenerator[int]:
         """Yield the numbers of the pages in which a layer may have data."""
         offset = 0
-        while offset < size_bytes and self._is_first():
+        while offset < size_bytes and self._is_due():
             end = min(offset + _SCAN_BYTES, size_bytes)
             found = await self._volume.next_data((layer,), offset, end)
             if found is None:
