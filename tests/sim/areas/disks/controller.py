@@ -328,7 +328,8 @@ class Managed:
                 continue
             pairs = zip(Reading(older.content).values(), Reading(newer.content).values(), strict=True)
             for sector, (old, new) in enumerate(pairs):
-                if old.isdisjoint(new) and sector not in changed:
+                has_rotted = sector in self._ring.damage.unprotected  # it may then look like an overlapping trim
+                if old.isdisjoint(new) and sector not in changed and not has_rotted:
                     raise Violation(f"sector {sector} has changed from {old} to {new}, but is not in {sorted(changed)}")
         return changed
 
