@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from scheduler.libvirt.calls import ring
-from scheduler.libvirt.ring_disks import handlers, stream
+from scheduler.libvirt.ring_disks import handlers, merges, stream
 from scheduler.libvirt.ring_disks.catalog import Listing, catalog_of
 from scheduler.libvirt.ring_disks.geometry import SECTOR_BYTES
 from scheduler.libvirt.ring_disks.layout import data_file
@@ -388,4 +388,36 @@ async def test_a_conversion_without_room_does_not_hold_back_the_space_of_a_later
         await trio.sleep(3.0)
         await disk.delete_snapshot(1)
         await calm.wait(lambda: "the conversion waits" * bool(hosts.current(disk.group)[0].layout.unconverted_count))
+    await disk.guest.read(SECTORS)
+
+
+@scripted
+async def test_a_conversion_that_has_skipped_pages_does_not_end(hosts: Ring, disk: Managed) -> None:
+    """Its scan stops for a deleted snapshot's merge. A revert then drops that merge, before the conversion looks again."""
+    controller = Controller(hosts, 0.0)
+    await hosts.begin_checksums(0.0)
+    await disk.snapshot(is_read=False)
+    await disk.guest.write(SECTORS)
+    await disk.snapshot(is_read=False)
+    await disk.guest.write(SECTORS)
+    await trio.sleep(10.0)
+    real_pages = merges.UpwardMerge._pages
+    is_reverted = trio.Event()
+
+    async def interrupted_pages(merge, size_bytes):
+        is_first = not is_reverted.is_set()
+        if is_first:
+            await disk.delete_snapshot(1)
+        async for page in real_pages(merge, size_bytes):
+            yield page
+        if is_first:
+            await disk.revert()
+            is_reverted.set()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(merges.UpwardMerge, "_pages", interrupted_pages)
+        await controller.insist(ring.EncryptRingDisk(disk.disk.disk_id))
+        await is_reverted.wait()
+    calm = Calm(controller, 100.0)
+    await calm.wait(lambda: "the conversion waits" * bool(hosts.current(disk.group)[0].layout.unconverted_count))
     await disk.guest.read(SECTORS)

@@ -286,15 +286,20 @@ class UpwardMerge(Merge):
     def __init__(self, volume: Volume, upper: int, lower: int) -> None:
         super().__init__(volume, upper, lower)
         self._checked: Layout | None = None
-        """The last layout in which this merge was due."""
+        """The last layout that `_is_due` has looked at."""
+        self._has_given_way = False
 
     def _is_due(self) -> bool:
-        """Tell whether it is still possible, and no merge downwards waits. It is asked for each page."""
+        """Tell whether it is still possible, and no merge downwards waits. It is asked for each page.
+
+        A no is final, because pages were skipped then. A later merge goes on from the bits.
+        """
         layout = self._volume.layout
-        pair = self._upper, self._lower
-        if layout is not self._checked and pair in layout.merges() and not layout.downward_merges():
+        if layout is not self._checked:
             self._checked = layout
-        return layout is self._checked and not self._volume.is_over
+            is_possible = (self._upper, self._lower) in layout.merges()
+            self._has_given_way |= not is_possible or bool(layout.downward_merges())
+        return not self._has_given_way and not self._volume.is_over
 
     async def run(self, turn: Turn, report: Callable[[float], None]) -> None:
         """Merge, unless a merge downwards comes first meanwhile. Raises TryAgain, and _NoRoom."""
