@@ -396,6 +396,8 @@ class Managed:
         await self.stop()
         while self.snapshots:
             await self.delete_snapshot()
+        if (record := self._ring.current(self.group)[0]) is not None:
+            self._ring.damage.deleted_unverified_count += record.unverified_count
         await self._controller.insist(ring.DeleteRingDisk(self.disk.disk_id, self.disk if as_seen else None))
 
     # ----------------------------------------------------------------------------------------------------------- keys

@@ -38,6 +38,8 @@ class Damage:
         self.unprotected: set[int] = set()
         """Those of them that had no checksum then."""
         self.has_hit_checksums = False
+        self.deleted_unverified_count = 0
+        """The unverified blocks of the disks that were deleted since the last `check`."""
         self._suspicions: list[str] = []
 
     def reach(self, name: str, sectors: Iterable[int]) -> set[int]:
@@ -94,6 +96,8 @@ class Damage:
 
     def check(self, unverified_count: int) -> None:
         """Judge the wrong sectors since the last call, by how many blocks have become unverified. Raises Violation."""
+        unverified_count += self.deleted_unverified_count
+        self.deleted_unverified_count = 0
         if self._suspicions and not unverified_count:
             raise Violation(self._suspicions[0])
         if self._suspicions:
